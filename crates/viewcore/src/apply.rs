@@ -10,7 +10,7 @@ use types::limits::REPLICATION_MAX;
 use types::{ClusterId, DirectoryKey, Epoch, NodeId, Operation, PartitionId, Term, View};
 
 impl ClusterState {
-    /// Applies one command. It never fails in another way than by a [`Refusal`], and it is deterministic: every member
+    /// Applies one command. The only possible failure is a [`Refusal`]. Applying is deterministic: every member
     /// gets the same state and the same outcome.
     ///
     /// A refused command changes nothing.
@@ -227,7 +227,7 @@ mod tests {
         assert_eq!(state.apply(&activate(3)), Ok(Done::Activated(vec![false])));
         assert!(!configuration(&state).is_activated());
         let before = state.epoch();
-        // The first of them stands in logs of earlier versions.
+        // Logs of earlier versions contain `ActivateOne`.
         for command in [Command::ActivateOne { partition: PartitionId(0), term: Term(4) }, activate(4)] {
             assert_eq!(state.apply(&command), Ok(Done::Activated(vec![true])));
             assert!(configuration(&state).is_activated());

@@ -1,21 +1,21 @@
-//! What the leader leaves alone for a while. P19 (failover): a partition that has just got another primary, and nodes
-//! that restart again and again.
+//! P19 (failover): the leader's backoff. A stuck partition that has just got another primary waits before it gets the next one, and a
+//! node that restarts repeatedly is avoided as a primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use types::{NodeId, PartitionId};
 
 /// The first wait after a stuck partition got another primary. It doubles each time.
 const WAIT_MIN_MS: u64 = 500;
-/// P59 (known cures): this much of an earlier trouble may delay the failover for the next one.
+/// P59 (known cures): the longest wait. It limits how much an earlier failure can delay the failover for the next one.
 const WAIT_MAX_MS: u64 = 2_000;
-/// After this time without another report, the wait starts from the minimum again.
+/// After this time without another change of primary, the wait starts from the minimum again.
 const WAIT_RESET_AFTER_MS: u64 = 120_000;
 /// A node that restarts this often within this time leads no partitions for a while.
 const RESTARTS_MAX: usize = 2;
 const RESTART_WINDOW_MS: u64 = 60_000;
 const AVOIDED_FOR_MS: u64 = 60_000;
 
-/// The partitions and nodes that one leader leaves alone.
+/// The backoff state of partitions and nodes, as one leader knows it.
 #[derive(Clone, Debug, Default)]
 pub struct Backoff {
     waits: BTreeMap<PartitionId, Wait>,
@@ -56,7 +56,7 @@ impl Backoff {
         }
     }
 
-    /// The node's last restarts. Passing them to [`Backoff::restarted`] has the same effect as all of them had.
+    /// The times of the node's last restarts. Replaying them through [`Backoff::restarted`] has the same effect as replaying all.
     pub fn last_restarts_ms(&self, node: NodeId) -> &[u64] {
         self.restarts_ms.get(&node).map_or(&[], |all| &all[all.len().saturating_sub(RESTARTS_MAX)..])
     }

@@ -3,7 +3,7 @@
 //! A renewal only widens the validity: the new certificate is valid whenever the old one was. So a renewal by a wrong clock never
 //! locks its holder out, neither from servers whose clocks are right nor after the clock is corrected.
 
-/// A certificate that begins up to this much later is not renewed for that reason. Certificates are accepted an hour early.
+/// A certificate is not renewed just because it begins up to this far in the future. Certificates are accepted an hour early.
 const EARLY_MAX_S: u64 = 1800;
 
 /// The validity of a certificate, in seconds since 1970.
@@ -13,7 +13,7 @@ pub struct Dates {
     pub expires_s: u64,
 }
 
-/// The terms on which one holder gets certificates.
+/// The rules for the certificates of one holder.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
     /// How long a certificate lasts from its renewal.
@@ -23,9 +23,9 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// The dates of a certificate that is signed now, for a holder that has proved its identity with one of the dates `held`.
+    /// The dates of a certificate that is signed now, for a holder whose current certificate has the dates `held`, if it has one.
     pub fn dates(self, held: Option<Dates>, now_s: u64) -> Dates {
-        // A holder that returns after a revocation gets a certificate that it doesn't refuse.
+        // A holder that returns after a revocation gets a certificate that the revocation doesn't cover.
         let first_s = self.revoked_until_s.map_or(0, |until_s| until_s + 1);
         let fresh = Dates { issued_s: now_s.max(first_s), expires_s: now_s.max(first_s) + self.lifetime_s };
         held.map_or(fresh, |held| Dates {
@@ -34,7 +34,7 @@ impl Terms {
         })
     }
 
-    /// Whether half of the lifetime is over, or the clock was set back to before the certificate.
+    /// Whether a renewal is due: half of the lifetime is over, or the clock was set back to before the certificate's start.
     pub fn is_due(self, held: Dates, now_s: u64) -> bool {
         held.expires_s <= now_s + self.lifetime_s / 2
             || self.dates(Some(held), now_s).issued_s + EARLY_MAX_S < held.issued_s

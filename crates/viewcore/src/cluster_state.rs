@@ -1,4 +1,4 @@
-//! The replicated state: the view, and what protects it. Only [`ClusterState::apply`] changes it.
+//! The replicated state: the view, and the data needed to change it safely. Only [`ClusterState::apply`] changes it.
 
 use crate::security::Security;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ pub const NODES_MAX: usize = 4096;
 /// The most recoveries that are remembered.
 pub const RECOVERIES_MAX: usize = 64;
 
-/// The view, and what protects it. Snapshots contain its encoding: append fields, never reorder them.
+/// The view, and the data needed to change it safely. Snapshots contain its encoding: append fields, never reorder them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterState {
     /// `None` until the cluster is created. Shared, so that publishing it costs nothing.
@@ -39,16 +39,17 @@ pub struct ClusterState {
     /// ones lack it.
     #[serde(skip)]
     pub directory_keys: BTreeMap<NodeId, DirectoryKey>,
-    /// Certificate authorities and whom to trust. Snapshots contain it separately, too.
+    /// The certificate authorities, join tokens and revocations. Snapshots contain it separately, too.
     #[serde(skip)]
     pub security: Security,
-    /// Who may do what. Snapshots contain them separately, too.
+    /// The users and their permissions. Snapshots contain them separately, too.
     #[serde(skip)]
     pub users: Arc<Users>,
-    /// P34 (versions after a restore): what storage nodes add to the seqs that clients see. Also separate in snapshots.
+    /// P34 (versions after a restore): the offset that storage nodes add to the seqs that clients see. Snapshots contain it separately,
+    /// too.
     #[serde(skip)]
     pub version_offset: u64,
-    /// P65 (groups): the size that an operator has set. Also separate in snapshots.
+    /// P65 (groups): the group size that an operator has set. Snapshots contain it separately, too.
     #[serde(skip)]
     pub chosen_group_size: Option<GroupSize>,
 }
@@ -62,7 +63,7 @@ pub(crate) const EPOCHS_LOST_MAX: u64 = 10_000_000;
 pub struct MoveUnderway {
     /// The learner, which is being filled.
     pub joins: NodeId,
-    /// The replica that goes when the learner is full; `None` if the partition has too few replicas.
+    /// The replica that leaves when the learner has caught up; `None` if the partition has too few replicas.
     pub leaves: Option<NodeId>,
     /// The epoch at which the move started.
     pub begun: Epoch,
@@ -146,7 +147,7 @@ impl ClusterState {
         self.node(node).is_some_and(|node| node.alive)
     }
 
-    /// The state as if these nodes were dead, to find out what the others can do.
+    /// The state as if these nodes were dead, to find out what the other nodes can still serve.
     #[must_use]
     pub fn without(&self, nodes: impl IntoIterator<Item = NodeId>) -> ClusterState {
         let mut state = self.clone();
@@ -168,7 +169,7 @@ impl ClusterState {
         &self.policy
     }
 
-    /// P65 (groups): clusters of earlier versions have none until an operator says so.
+    /// P65 (groups): the group size in effect. A cluster that an earlier version created has no groups until an operator sets a size.
     pub fn group_size(&self) -> GroupSize {
         let default = if self.cluster().has_groups_by_default() { GroupSize::Auto } else { GroupSize::Unlimited };
         self.chosen_group_size.unwrap_or(default)
@@ -179,8 +180,8 @@ impl ClusterState {
         &self.recoveries
     }
 
-    /// P42 (one history): it changes whenever partitions may have lost writes, by a recovery, by a jump of the epochs, or by a node
-    /// that starts on a stale copy.
+    /// P42 (one history): a value that changes whenever partitions may have lost writes: after a recovery, after a jump of the epochs,
+    /// or when a node starts on a stale copy. It includes a count of stale copies, so it need not be the epoch of any such event.
     pub fn recovered_at(&self) -> Epoch {
         let jumped_at = self.epoch().0 / EPOCHS_LOST_MAX * EPOCHS_LOST_MAX;
         let recovered_at = self.recoveries.last().map_or(jumped_at, |last| last.epoch.0.max(jumped_at));

@@ -40,7 +40,7 @@ pub enum Command {
     /// Carries out an operator's order.
     Operate(Operation),
     /// P16 (starting a term): activates configurations, because their primaries hold everything that the prior members
-    /// committed. All of them change the view once.
+    /// committed. Together they make one change of the view.
     Activate(Vec<(PartitionId, Term)>),
     /// Carries out clients' requests for leases and locks, in this order: see [`Coordination`](crate::Coordination).
     Coordinate(Vec<coordination::Request>),
@@ -50,13 +50,13 @@ pub enum Command {
     /// P20 (node registration): stops all further changes, because the group has lost some. The reason is for
     /// operators.
     Halt(String),
-    /// Changes the authorities, the tokens or the trust.
+    /// Changes the certificate authorities, the join tokens or the revocations, or requires encryption.
     Secure(SecurityOrder),
     /// For a restore: raises [`ClusterState::version_offset`](crate::ClusterState::version_offset).
     OffsetVersions(u64),
-    /// For a restore: adds the users whose names are free. One at a time, the first would lock the operator out.
+    /// For a restore: adds the users whose names are free. If they were added one at a time, the first user would lock the operator out.
     AddUsers(Users),
-    /// P65 (groups). Members of version 0.5 can't read it.
+    /// P65 (groups): sets the group size. Members of version 0.5 can't read this command.
     SetGroupSize(GroupSize),
 }
 
@@ -195,7 +195,7 @@ pub enum Done {
     Operated(Epoch),
     /// The result of each request, in the same order.
     Coordinated(Vec<coordination::Outcome>),
-    /// The trust now has this generation.
+    /// The order took effect, and the cluster's [`Trust`](types::Trust) has this generation.
     Secured(u64),
 }
 

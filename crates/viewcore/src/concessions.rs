@@ -1,4 +1,4 @@
-//! What a plan can't reach, in words: each line says what has given way, to what, and what helps.
+//! Describes the goals that a plan can't reach, for operators. Each line names the goal, the obstacle and the remedy.
 
 use crate::cluster_state::ClusterState;
 use crate::plan::layout::{Concession, Obstacle};
@@ -53,7 +53,7 @@ pub(crate) fn trouble(state: &ClusterState, concession: &Concession) -> Trouble 
     Severity::Notice.because(line)
 }
 
-/// The empty name is a zone like any other.
+/// The zone's name for a message. The empty name is a zone like any other, and is shown as `""`.
 pub(crate) fn zone_name(zone: &str) -> &str {
     if zone.is_empty() { "\"\"" } else { zone }
 }

@@ -1,7 +1,7 @@
 //! Checks a snapshot before a member continues from it.
 //!
-//! Applying commands relies on these facts. A member that took over a state without them would end later, together with
-//! every other member that has the same snapshot.
+//! Applying commands relies on the invariants that are checked here. A member that loaded a state which violates them would crash
+//! later, and so would every other member that has the same snapshot.
 
 use crate::cluster_state::ClusterState;
 use crate::coordination::Coordination;
@@ -12,7 +12,7 @@ const COUNTER_MAX: u64 = 1 << 62;
 
 impl ClusterState {
     /// # Errors
-    /// What contradicts itself.
+    /// A description of the first invariant that is violated.
     pub fn check(&self) -> Result<(), &'static str> {
         let Some(view) = &self.view else { return Ok(()) };
         let is_known = |id: u64| (1..=self.nodes_minted).contains(&id);
@@ -34,7 +34,7 @@ impl ClusterState {
 
 impl Security {
     /// # Errors
-    /// What contradicts itself.
+    /// A description of the first invariant that is violated.
     pub fn check(&self) -> Result<(), &'static str> {
         match self.generation() > COUNTER_MAX {
             true => Err("a counter is about to overflow"),
@@ -45,7 +45,7 @@ impl Security {
 
 impl Coordination {
     /// # Errors
-    /// What contradicts itself.
+    /// A description of the first invariant that is violated.
     pub fn check(&self) -> Result<(), &'static str> {
         let (leases, locks) = (self.leases(), self.locks());
         if leases.minted().max(leases.renewals()).max(locks.tokens_issued().0) > COUNTER_MAX {
@@ -72,7 +72,7 @@ mod tests {
     use std::sync::Arc;
     use types::{ClusterId, Configuration, PartitionCount, Term};
 
-    /// Guards against a snapshot that ends every member that continues from it.
+    /// Guards against a snapshot that crashes every member that continues from it.
     #[test]
     fn a_state_that_contradicts_itself_is_refused() {
         let mut state = ClusterState::default();

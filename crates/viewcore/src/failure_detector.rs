@@ -1,4 +1,4 @@
-//! Decides when a storage node is dead. P19 (failover).
+//! P19 (failover): decides when a storage node is dead.
 //!
 //! There are three reasons:
 //!
@@ -11,10 +11,10 @@
 //!   counts this, because nodes need time to find it. The same holds for a leader whose process was suspended: it heard
 //!   nothing meanwhile.
 //!
-//! If more than a third of the nodes would die of silence at once, the leader itself may be cut off from them. Then it
-//! needs evidence: a refused connection, or the witnesses' reports while it hears most nodes. That is the case when a whole
-//! zone is lost. Nodes that have been quiet for half the timeout already count towards the third, because a leader that is
-//! cut off loses the nodes one after the other.
+//! If more than a third of the nodes would be declared dead at once because they are silent, the leader itself may be cut off from
+//! them. Then it needs evidence: a refused connection, or the witnesses' reports while it hears most nodes. That is the case when a
+//! whole zone is lost. Nodes that have been quiet for half the timeout already count towards the third, because a leader that is cut
+//! off loses the nodes one after the other.
 //!
 //! A wrong decision moves primaries for nothing, but never loses data. Times are milliseconds of any clock that never
 //! jumps back.
@@ -25,10 +25,10 @@ use types::witnesses::witnesses_of;
 
 /// The longest pause between heartbeats is remembered for one to two such periods.
 const PAUSES_PERIOD_MS: u64 = 30_000;
-/// A leader that was not run for this long may have heartbeats waiting that it hasn't read.
+/// If the gap between two ticks is longer, the leader's process was not scheduled, and may have unread heartbeats.
 const LATE_TICK_MS: u64 = 100;
 
-/// What one leader knows about which nodes are alive.
+/// One leader's evidence about which nodes are alive.
 #[derive(Clone, Debug)]
 pub struct FailureDetector {
     timeout_ms: u64,
@@ -39,10 +39,10 @@ pub struct FailureDetector {
     late_tick_ms: u64,
     heard_ms: BTreeMap<NodeId, u64>,
     refused: BTreeSet<NodeId>,
-    /// The nodes that don't answer, by the witness that says so.
+    /// For each witness, the nodes that don't answer it.
     missed: BTreeMap<NodeId, BTreeSet<NodeId>>,
-    /// When nodes were declared dead because of their silence, which lasts. They count towards the third for one more
-    /// timeout.
+    /// When each node that is still silent was declared dead for its silence. Such a node counts towards the limit of a third for one
+    /// more timeout.
     silenced_ms: BTreeMap<NodeId, u64>,
     pauses: Pauses,
 }
@@ -164,11 +164,10 @@ impl FailureDetector {
         self.silent_for_ms(node, now_ms).is_some_and(|silent| silent <= self.patience_ms())
     }
 
-    /// Whether neither this leader nor most of the node's witnesses hear from it. Only witnesses count that this leader
-    /// hears itself.
+    /// Whether neither this leader nor most of the node's witnesses hear from the node. A witness counts only if this leader hears it.
     fn is_missed(&self, node: NodeId, alive: &BTreeSet<NodeId>, now_ms: u64) -> bool {
         let is_heard = |node: NodeId| self.is_heard(node, now_ms);
-        // Heartbeats that wait while the leader's process is not run are no silence.
+        // After a late tick, heartbeats may still be unread. So silence counts only from that tick on.
         let waited_ms = now_ms.saturating_sub(self.late_tick_ms);
         if is_heard(node) || waited_ms <= self.patience_ms() {
             return false;
@@ -226,8 +225,8 @@ mod tests {
         ids.map(NodeId).collect()
     }
 
-    /// P19 (failover). Guards against waiting for the whole timeout although nobody hears a node, and against believing
-    /// witnesses while the leader hears it.
+    /// P19 (failover). Guards against waiting for the whole timeout although no server hears a node, and against believing witnesses
+    /// while the leader hears the node.
     #[test]
     fn a_node_that_nobody_hears_is_dead_within_a_fraction_of_the_timeout() {
         let alive = nodes(1..=3);
@@ -260,7 +259,7 @@ mod tests {
     }
 
     /// P19 (failover). Guards against a new leader that waits for the whole timeout after a machine with a viewleader and
-    /// a storage node was lost, and against one that condemns nodes which haven't found it yet.
+    /// a storage node was lost, and against a new leader that declares nodes dead which haven't found it yet.
     #[test]
     fn a_new_leader_believes_the_witnesses() {
         let alive = nodes(1..=3);

@@ -1,4 +1,4 @@
-//! What storage nodes report to the leader with their heartbeats. It is not replicated: a new leader hears all of it
+//! What storage nodes report to the leader with their heartbeats. It is not replicated: a new leader receives all of it
 //! again within a moment.
 
 use crate::sickness::Symptoms;
@@ -8,7 +8,7 @@ use types::{Epoch, NodeId, PartitionId, Term};
 
 /// Under load, some follower is always behind for a moment. It is catching up only if that lasts this long.
 const LAG_MAX_MS: u64 = 2_000;
-/// What a key takes in a store besides its bytes.
+/// The disk space that a key takes in a store, in addition to its own bytes.
 const KEY_OVERHEAD_BYTES: u64 = 256;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -49,13 +49,13 @@ pub struct NodeReport {
     pub is_in_doubt: bool,
     /// Whether its disk is nearly full.
     pub low_space: bool,
-    /// P66 (room): what it can store until then. `None` from a node of an earlier version.
+    /// P66 (room): how much the node can store before its disk is nearly full. `None` from a node of an earlier version.
     pub room_bytes: Option<u64>,
-    /// What deleted data still takes in its store.
+    /// The space that deleted data still takes in its store.
     pub reusable_bytes: u64,
     /// Whether it was started with `--preferred-primary`.
     pub is_preferred: bool,
-    /// Whether a compaction of its store would pay, and whether one is running.
+    /// Whether a compaction of its store would be worthwhile, and whether one is running.
     pub wants_compaction: bool,
     pub is_compacting: bool,
 }
@@ -69,7 +69,7 @@ pub struct PartitionSize {
 }
 
 impl PartitionSize {
-    /// About what a replica takes in a fresh store.
+    /// The approximate disk space of one replica in a fresh store.
     pub fn disk_bytes(self) -> u64 {
         (self.bytes / 2).saturating_mul(3).saturating_add(self.keys.saturating_mul(KEY_OVERHEAD_BYTES))
     }
@@ -93,7 +93,7 @@ pub struct Serving {
 /// P60 (moves end): what keeps a learner from catching up at the moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hindrance {
-    /// It confirms nothing of what it is sent.
+    /// The learner confirms nothing that the primary sends.
     Silent,
     /// The partition's writes are faster than the copy.
     Outrun,
@@ -104,16 +104,16 @@ pub enum Hindrance {
 pub struct Heartbeats {
     reports: BTreeMap<NodeId, NodeReport>,
     serving: BTreeMap<(PartitionId, NodeId), Serving>,
-    /// Until when a follower that has just fallen behind doesn't count as catching up.
-    level_until_ms: BTreeMap<PartitionId, u64>,
+    /// For each partition with a follower that has just fallen behind: until when the follower doesn't count as catching up.
+    lag_ignored_until_ms: BTreeMap<PartitionId, u64>,
     now_ms: u64,
     /// Partitions that have been served at some time during this leadership.
     served: BTreeSet<PartitionId>,
     sizes: BTreeMap<PartitionId, PartitionSize>,
-    /// The sum of their bytes.
+    /// The sum of the bytes in `sizes`.
     total_bytes: u128,
     slow_transactions: BTreeMap<NodeId, Vec<String>>,
-    /// The nodes that are compacting their stores, or may begin. Only operators make them more than one.
+    /// The nodes that are compacting their stores, or may begin. There is more than one only if an operator has started a compaction.
     compacting: BTreeSet<NodeId>,
 }
 
@@ -128,12 +128,12 @@ impl Heartbeats {
 
     pub(crate) fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        self.level_until_ms.retain(|_, until_ms| now_ms < *until_ms);
+        self.lag_ignored_until_ms.retain(|_, until_ms| now_ms < *until_ms);
     }
 
     /// Whether all followers of the partition were up to date a moment ago.
     pub fn was_level(&self, partition: PartitionId) -> bool {
-        self.level_until_ms.contains_key(&partition)
+        self.lag_ignored_until_ms.contains_key(&partition)
     }
 
     /// Adds a heartbeat. All partitions that it names must exist.
@@ -159,7 +159,7 @@ impl Heartbeats {
             } else {
                 let was_level = self.behind(serving.partition, node, serving.term).is_some_and(BTreeSet::is_empty);
                 if was_level && !serving.behind.is_empty() {
-                    self.level_until_ms.insert(serving.partition, self.now_ms + LAG_MAX_MS);
+                    self.lag_ignored_until_ms.insert(serving.partition, self.now_ms + LAG_MAX_MS);
                 }
                 self.served.insert(serving.partition);
                 self.serving.insert((serving.partition, node), serving);
@@ -182,17 +182,17 @@ impl Heartbeats {
         self.sizes.get(&partition).copied().unwrap_or_default()
     }
 
-    /// Whether the room of some node is known, but not the sizes of all these partitions.
+    /// Whether some node has reported its free space, but the sizes of fewer than `partitions` partitions are known.
     pub(crate) fn lack_sizes(&self, partitions: usize) -> bool {
         self.sizes.len() < partitions && self.reports.values().any(|report| report.room_bytes.is_some())
     }
 
-    /// Of all partitions, as last reported.
+    /// The bytes of all partitions, as last reported.
     pub(crate) fn total_bytes(&self) -> u128 {
         self.total_bytes
     }
 
-    /// P66 (room): what the node can store before its disk is nearly full; `None` if it has not said.
+    /// P66 (room): how much the node can store before its disk is nearly full; `None` if it has not reported that.
     pub fn room_bytes(&self, node: NodeId) -> Option<u64> {
         self.report(node).and_then(|report| if report.low_space { Some(0) } else { report.room_bytes })
     }
@@ -202,12 +202,12 @@ impl Heartbeats {
         self.reports.get(&node).copied()
     }
 
-    /// The nodes whose disks are nearly full. They get no new replicas, and lead partitions only if no other node can.
+    /// The nodes whose disks are nearly full. They get no new replicas, and are avoided as primaries.
     pub fn low_space(&self) -> BTreeSet<NodeId> {
         self.reports.iter().filter(|(_, report)| report.low_space).map(|(node, _)| *node).collect()
     }
 
-    /// The node whose turn it is to compact its store. Its requests wait at the end, so nodes do that one at a time.
+    /// The node whose turn it is to compact its store. A node's requests wait at the end of a compaction, so nodes take turns.
     pub fn may_compact(&self) -> Option<NodeId> {
         self.compacting.first().copied().filter(|_| self.compacting.len() == 1)
     }

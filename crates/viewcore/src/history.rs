@@ -1,8 +1,7 @@
 //! What has happened to the cluster: one line for each change of the view, and one for a series of similar changes.
 //!
-//! Each viewleader derives it from the views that it sees. So a new leader has it, too, but a restarted viewleader begins
-//! anew. While a member leads, it also hears which partitions are served. Then it knows how long a takeover lasted, and
-//! which partitions have been without a primary for too long.
+//! Each viewleader derives the history from the views that it sees. So a new leader has it too, but a restarted viewleader starts with
+//! an empty history. The leader also learns from heartbeats which partitions are served, and so knows how long a takeover lasted.
 
 use crate::heartbeats::Heartbeat;
 use crate::words::{list, number, partitions};
@@ -111,7 +110,7 @@ impl History {
         self.awaited.clear();
     }
 
-    /// Takes in the newest view. It may be several epochs newer than the one before.
+    /// Records the newest view. It may be several epochs newer than the one before.
     pub fn observe(&mut self, now_ms: u64, view: &Arc<View>) {
         let before = self.view.replace(view.clone());
         let Some(before) = before.filter(|before| before.epoch < view.epoch) else { return };
@@ -140,7 +139,7 @@ impl History {
         self.entries.truncate(ENTRIES_MAX);
     }
 
-    /// A primary has sent a heartbeat.
+    /// Records which partitions a heartbeat reports as served, to measure how long a takeover lasts.
     pub fn heard(&mut self, now_ms: u64, heartbeat: &Heartbeat) {
         for serving in &heartbeat.serving {
             if self.awaited.get(&serving.partition).is_some_and(|term| *term <= serving.term) {
@@ -206,7 +205,7 @@ fn describe(before: &View, now: &View, changed: &[Change<'_>]) -> What {
         let on = now.configurations.iter().flat_map(|configuration| configuration.replicas.iter().copied()).collect();
         return What::Placed { partitions: now.configurations.len(), on };
     }
-    // Nodes that are now so, and were not before.
+    // Selects nodes by comparing their entries in the old and the new view.
     let nodes = |is_so: &dyn Fn(Option<&NodeInfo>, &NodeInfo) -> bool| -> BTreeSet<NodeId> {
         now.nodes.values().filter(|info| is_so(before.nodes.get(&info.id), info)).map(|info| info.id).collect()
     };
@@ -259,7 +258,7 @@ fn without_majority(view: &View) -> usize {
 }
 
 impl What {
-    /// Takes in the next change, if both are part of one series.
+    /// Merges the next change into this one if both are part of one series. Returns whether it did.
     fn absorb(&mut self, next: &What) -> bool {
         match (self, next) {
             (What::Joined(nodes), What::Joined(more))

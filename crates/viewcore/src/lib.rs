@@ -7,21 +7,21 @@
 //!
 //! The group replicates two values. The same commands in the same order give every member the same state.
 //!
-//! - [`ClusterState`] holds the view (the nodes, and each partition's replicas) and what protects it.
+//! - [`ClusterState`] holds the view (the nodes, and each partition's replicas) and the data needed to change it safely.
 //!   [`ClusterState::apply`] carries out a [`Command`]: registrations of storage
 //!   nodes (`registration.rs`), planned changes (`view_change.rs`) and operators' orders (`operations.rs`), also those
 //!   about users (`user_changes.rs`). A part of it, [`Security`], has the cluster's certificate authority.
 //! - [`Coordination`] holds leases and locks. It changes hundreds of times per second and is independent of the view.
 //!
-//! If a whole group is lost, [`Refounding`] makes both values anew from the storage nodes' disks.
+//! If all viewleaders lose their disks, [`Refounding`] rebuilds both values from the storage nodes' disks.
 //!
 //! # The leader
 //!
-//! [`Leader`] is the memory of one leadership: events in, proposals and connection probes out. It knows when each node
-//! was last heard ([`FailureDetector`]), what the nodes report ([`Heartbeats`]), which are alive but don't work
-//! ([`sickness`]), and which partitions and nodes to leave alone for a while ([`backoff`]). None of that is in
-//! the Raft log. A new leader learns the present within a second, and the past from the [`notes`] of the last one.
-//! [`OrderTickets`] keeps operators' orders in their sequence.
+//! [`Leader`] is the in-memory state of the Raft leader during one term. It takes events, and returns proposals and connection probes.
+//! It tracks when each node was last heard ([`FailureDetector`]), what the nodes report ([`Heartbeats`]), which nodes are alive but
+//! don't work ([`sickness`]), and which partitions and nodes are in a [`backoff`]. None of that is in the Raft log. A new leader learns
+//! the current state from heartbeats within a second, and earlier events from its predecessor's [`notes`]. [`OrderTickets`] keeps
+//! operators' orders in their sequence.
 //!
 //! [`plan`] decides what should change: the first partition map, failovers, moves of replicas. Only the leader plans.
 //! It proposes the result as a command, and applying that command only checks that the plan still fits the view.

@@ -1,10 +1,10 @@
-//! P20 (node registration): have the viewleaders lost changes?
+//! P20 (node registration): detects that the viewleaders have lost changes.
 //!
-//! They have if they were restored from an old backup. Then some storage nodes have seen later epochs. If the group
-//! went on, it would use terms a second time, so it must stop all changes. But one damaged data directory must not be able to
-//! stop a healthy group. So the leader believes it only if two nodes agree, or all there are.
+//! That happens when they are restored from an old backup. Some storage nodes have then seen later epochs. If the group went on, it
+//! would use terms a second time, so it must stop all changes. But one damaged data directory must not be able to stop a healthy group.
+//! So the leader accepts the claim only if two nodes make it, or if there is only one node.
 //!
-//! Anybody can register new nodes. So once there is a partition map, only nodes that vote on a partition count.
+//! Any process can register as a new node. So once there is a partition map, only nodes that vote on a partition count.
 
 use crate::cluster_state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +69,7 @@ impl LostChanges {
         self.claims.values().any(|claim| now_ms.saturating_sub(claim.first_ms) < CONFIRMATION_MS)
     }
 
-    /// The nodes whose claims nobody has confirmed.
+    /// The nodes whose claims no other node has confirmed.
     pub(crate) fn unconfirmed(&self, now_ms: u64) -> impl Iterator<Item = NodeId> + '_ {
         let is_valid = move |claim: &Claim| now_ms.saturating_sub(claim.last_ms) <= CLAIM_VALID_MS;
         self.claims.iter().filter(move |(_, claim)| is_valid(claim)).map(|(node, _)| *node)

@@ -1,6 +1,6 @@
-//! P62 (lasting knowledge): what a leader leaves for the next one.
+//! P62 (lasting knowledge): the notes that a leader stores for its successor.
 //!
-//! A new leader learns the present from heartbeats and reports. It can't learn the past that way: since when a node has been
+//! A new leader learns the current state from heartbeats and reports. They don't say what happened earlier: since when a node has been
 //! dead, how often a node has stalled or crashed, which group it is in, and which fronts there were. So the
 //! leader keeps [`Notes`] in the [`Roster`](crate::tasks::Roster), which all members exchange and store.
 //!
@@ -12,13 +12,14 @@ use types::NodeId;
 
 /// A wall clock that has moved against the steady clock by less than this has not jumped.
 const DRIFT_MAX_MS: u64 = 2_000;
-/// While a node is dead, notes are written at least this often. So much older ones show that no leader has watched it since.
+/// While a node is dead, notes are written at least this often. If the notes are more than twice as old, there has been no leader
+/// since.
 const REFRESH_MS: u64 = 60_000;
 
-/// One moment by both clocks of a member.
+/// One instant, as read from a member's steady clock and from the agreed time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Moment {
-    /// By the clock that the leader's methods expect. It must be large enough to express times before the member's start.
+    /// The steady time, which the leader's methods take as `now_ms`. It must be large enough to express times before the member's start.
     pub steady_ms: u64,
     /// The agreed time of day, which relates the steady clocks of two members.
     pub agreed_ms: u64,
@@ -39,7 +40,7 @@ pub struct NodeNotes {
     pub(crate) restarts_ms: Vec<u64>,
     pub(crate) crashes_ms: Vec<u64>,
     pub(crate) stalls: Stalls,
-    /// P65 (groups).
+    /// P65 (groups): the number of the node's group, if there are several groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) group: Option<u32>,
 }
@@ -48,19 +49,21 @@ pub struct NodeNotes {
 pub struct FrontNotes {
     pub(crate) id: u64,
     pub(crate) address: String,
-    /// When it was first heard, unless it has taken the place of another front.
+    /// When the front was first heard, unless it has taken the place of another front.
     pub(crate) new_since_ms: Option<u64>,
     /// When it was last heard, if it has died.
     pub(crate) dead_since_ms: Option<u64>,
-    /// The same, if another front has started since. That one takes its place if it turns out to be dead.
+    /// When it was last heard, if another front has started since. The newer front takes its place if this front turns out to be dead.
     #[serde(default)]
     pub(crate) silent_since_ms: Option<u64>,
+    /// See [`Programs::all_note_callers`](crate::tasks::Programs::all_note_callers).
     #[serde(default)]
     pub(crate) notes_callers: bool,
 }
 
 impl Notes {
-    /// Whether these notes say anything that `stored` doesn't. A jump of the wall clock is news, too.
+    /// Whether these notes must be stored in place of `stored`: their content differs, the wall clock has jumped, or a node is dead and
+    /// a refresh is due.
     pub fn differ_from(&self, stored: &Notes) -> bool {
         let expected_ms = stored.written.convert(stored.written.steady_ms, self.written);
         let has_deaths = self.nodes.iter().any(|notes| notes.dead_since_ms.is_some());
@@ -76,7 +79,7 @@ impl Notes {
         if age_ms > 2 * REFRESH_MS { age_ms } else { 0 }
     }
 
-    /// Converts a time in these notes to the steady clock of `now`. A wrong wall clock can't put it into the future.
+    /// Converts a time in these notes to the steady clock of `now`. The result is never in the future, even if a wall clock is wrong.
     pub(crate) fn clock(&self, now: Moment) -> impl Fn(u64) -> u64 + Copy {
         let written = self.written;
         move |at_ms| written.convert(at_ms, now).min(now.steady_ms)

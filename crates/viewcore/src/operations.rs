@@ -12,7 +12,7 @@ use types::{Configure, Duty, Epoch, NodeId, Operation, PartitionId, View};
 const WEIGHT_MAX: u32 = 1_000_000;
 /// The highest limit for the moves that a node takes part in at the same time.
 const MOVES_PER_NODE_MAX: u32 = 256;
-/// Leaves room for more writes than a partition gets, below the largest integer of programs that use 64-bit floats.
+/// Keeps versions below 2^53, the limit for exact integers in 64-bit floats, with a margin for more writes than a partition ever gets.
 const VERSION_OFFSET_MAX: u64 = (1 << 53) - (1 << 46);
 
 impl ClusterState {
@@ -31,8 +31,8 @@ impl ClusterState {
         Ok(Done::Operated(self.epoch()))
     }
 
-    /// The commands that give several nodes a duty. Before the first of them leaves, all stop receiving replicas, so none moves
-    /// twice. Members of all versions understand these commands.
+    /// The commands that give several nodes a duty. For a drain, all nodes stop receiving replicas before the first node is drained, so
+    /// that no replica moves twice. Members of all versions understand these commands.
     pub fn commands_for_duty(&self, nodes: &[NodeId], duty: Duty) -> Vec<Command> {
         let set = |node: &NodeId, duty| Command::Operate(Operation::SetDuty { node: *node, duty });
         let receives = |node: &&NodeId| self.node(**node).is_some_and(|info| info.alive && info.duty == Duty::Active);

@@ -1,7 +1,7 @@
 //! [`OrderTickets`]: keeps an operator's order that arrives late from undoing a newer one.
 //!
 //! A client draws a ticket from the leader, and sends it with its order. An order is carried out only if no order with
-//! the same or a newer ticket was. A client that is refused, and still cares, draws a new ticket.
+//! the same or a newer ticket has been. A refused client that still wants its order carried out draws a new ticket.
 //!
 //! Tickets are not replicated. They are valid only in the process and the Raft term that issued them. Whatever an earlier
 //! term has put into the log comes before the orders of this one.
@@ -16,7 +16,7 @@ pub struct OrderTickets {
 }
 
 impl OrderTickets {
-    /// `random` decides where the numbers begin, so that tickets of other processes don't fit.
+    /// `random` decides where the numbers begin, so that tickets of other processes are not valid here.
     pub fn new(random: u64) -> OrderTickets {
         // Half of the range is left for counting.
         let start = random / 2;

@@ -1,11 +1,11 @@
-//! Which partitions lack something, and how the partitions are spread over the nodes: for operators.
+//! Finds the unhealthy partitions, and counts each node's replicas and primaries. Both are shown to operators.
 
 use crate::cluster_state::{self, ClusterState};
 use crate::heartbeats::{Heartbeats, Serving};
 use std::collections::BTreeMap;
 use types::{Configuration, NodeId, PartitionId};
 
-/// Partitions that lack something. All lists are empty before the first partition map.
+/// The unhealthy partitions, by problem. All lists are empty before the first partition map.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PartitionHealth {
     /// Too few usable replicas for a majority: nothing can be written.
@@ -67,7 +67,7 @@ pub(crate) fn is_served(
     })
 }
 
-/// What a node holds.
+/// The numbers of a node's replicas and primaries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Load {
     /// Partitions that have a replica on the node.

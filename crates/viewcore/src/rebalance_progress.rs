@@ -102,7 +102,8 @@ pub fn outlook(state: &ClusterState, forecast: &Forecast) -> Outlook {
     outlook
 }
 
-/// The partitions that still lack a living replica after all moves. A removed node can't return.
+/// A line about the partitions that still have a replica on a dead node after all moves. `are_removed` selects the removed nodes, which
+/// can't return, or the other dead nodes.
 fn left_on_dead_nodes(state: &ClusterState, forecast: &Forecast, are_removed: bool) -> Option<String> {
     let underway = state.moves().iter().map(|(partition, it)| (*partition, it.leaves));
     let leaving = BTreeSet::from_iter(underway.chain(forecast.moves.iter().map(|it| (it.partition, it.leaves))));

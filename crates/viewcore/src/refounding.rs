@@ -1,7 +1,8 @@
 //! P33 (a new group): the state of new viewleaders, made of what the stopped storage nodes have on disk.
 //!
-//! A node acts on a view only when it is on its disk (P5). So later views than the newest one on any disk have changed nothing,
-//! with one exception: a primary may hear of an activation before any node has its view. The logs tell whether it may have.
+//! A node acts on a view only when it is on its disk (P5). So later views than the newest one on any disk have changed nothing, with
+//! one exception: a primary may learn of an activation before any node has the view that contains it. The replicas' logs show whether
+//! that may have happened.
 
 use crate::cluster_state::EPOCHS_LOST_MAX;
 use crate::cluster_state::{ClusterState, NODES_MAX};
@@ -14,14 +15,15 @@ use types::access::Users;
 use types::limits::numbers_unused_at;
 use types::{Configuration, DirectoryKey, Duty, EntryId, Epoch, FencingToken, Incarnation, NodeId, PartitionId, View};
 
-/// More lease IDs and fencing tokens than a cluster issues while the wall clock catches up with its first one.
+/// An upper bound on the lease IDs and fencing tokens that a cluster issues before the number derived from the wall clock reaches the
+/// cluster's first number.
 const NUMBERS_ISSUED_MAX: u64 = 1 << 32;
 
-/// What the disk of a stopped storage node says about its cluster. Summaries are passed around as JSON.
+/// The facts about the cluster that were read from the disk of a stopped storage node. Summaries are passed around as JSON.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeSummary {
     pub node: NodeId,
-    /// Its last start.
+    /// The number of the node's last start.
     pub incarnation: Incarnation,
     pub key: DirectoryKey,
     pub view: View,
@@ -40,7 +42,7 @@ pub struct ReplicaSummary {
     pub damage_noted: Option<Epoch>,
 }
 
-/// The beginning of a new group, and what it lacks.
+/// The initial state of a new group of viewleaders, and the nodes and writes that may be missing from it.
 #[derive(Clone, Debug)]
 pub struct Refounding {
     pub state: ClusterState,
@@ -86,7 +88,7 @@ impl Refounding {
                 begin_term(configuration, term, None);
             }
         });
-        // Also an empty list must replace the older ones that nodes may have.
+        // Even an empty list of users must replace the older lists that nodes may have.
         if state.users.changed_at() > Epoch(0) {
             let epoch = state.epoch();
             Arc::make_mut(&mut state.users).set_changed_at(epoch);
@@ -149,7 +151,7 @@ fn continue_partition(configuration: &mut Configuration, replica: impl Fn(NodeId
     may_be_activated || !is_there(replicas) || !is_there(prior)
 }
 
-/// No leases and locks, and only numbers that the lost group can't have issued.
+/// A state without leases and locks. It issues only lease IDs and fencing tokens that the lost group can't have issued.
 fn coordination(summaries: &[NodeSummary], now_ms: u64) -> Result<Coordination, String> {
     let began_at = summaries.iter().map(|it| it.tokens_retired.0.max(it.version_offset)).max().unwrap_or_default();
     let unused = numbers_unused_at(now_ms).max(began_at.saturating_add(NUMBERS_ISSUED_MAX));

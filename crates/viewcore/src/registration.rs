@@ -5,7 +5,7 @@
 //! retry, and gets the same answer. The same count with another nonce, or a lower count, comes from a copy of the
 //! directory.
 //!
-//! Nobody else can register as a known node: each data directory has a random key, and must present it.
+//! No other process can register as a known node: each data directory has a random key, and must present it.
 
 use crate::cluster_state::EPOCHS_LOST_MAX;
 use crate::cluster_state::{ClusterState, NODES_MAX};
@@ -30,7 +30,7 @@ impl Registration {
 
 impl ClusterState {
     /// P39 (an address is no identity): the commands that make the view forget where the nodes are. Each repeats a node's last
-    /// registration with an unknown address. The node's next one brings the right address.
+    /// registration with an unknown address. The node's next registration brings the right address.
     pub fn forgetting_addresses(&self) -> Vec<Command> {
         let command = |info: &NodeInfo| {
             let registration = Registration {
@@ -145,7 +145,7 @@ impl ClusterState {
             }
             return Err(Refusal::SawLaterEpoch { node, seen: Epoch(seen), ours: view.epoch });
         }
-        // P33 (a new group): it knows no nonces, so each node's first registration counts as a new start.
+        // P33 (a new group): a new group knows no nonces, so each node's first registration counts as a new start.
         if registration.incarnation > known.incarnation || !self.nonces.contains_key(&node) {
             // P11 (one content per term and seq): the restarted process does not remember what it did in its terms. It
             // gets a new term wherever it is primary, and must ignore all terms up to the present epoch.

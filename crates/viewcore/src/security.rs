@@ -5,9 +5,9 @@
 //!
 //! # Replacing the authority
 //!
-//! 1. [`SecurityOrder::AddAuthority`]: everybody trusts both, and the old one goes on signing.
-//! 2. [`SecurityOrder::UseNewAuthority`]: everybody gets a certificate from the new one.
-//! 3. [`SecurityOrder::DropOldAuthority`]: nobody trusts the old one any more.
+//! 1. [`SecurityOrder::AddAuthority`]: servers and clients trust both authorities, and the old one goes on signing.
+//! 2. [`SecurityOrder::UseNewAuthority`]: all holders get a certificate from the new authority.
+//! 3. [`SecurityOrder::DropOldAuthority`]: the old authority is no longer trusted.
 //!
 //! The leader takes the next step only when all servers have carried out the one before.
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::Trust;
 
-/// How many tokens may wait for hosts.
+/// The most join tokens that may be valid at the same time.
 const TOKENS_MAX: usize = 1000;
 /// How many identities may be revoked.
 const REVOKED_MAX: usize = 10_000;
@@ -156,7 +156,7 @@ impl Security {
                 }
             }
         }
-        // Tokens are nobody else's business.
+        // Servers and clients don't need to know about join tokens, so those don't change the generation.
         if before != self.trust().zip(self.signer().cloned()) {
             self.generation += 1;
         }
@@ -221,7 +221,7 @@ mod tests {
         assert_eq!(security.generation(), before + 1, "a repeated step changes nothing");
     }
 
-    /// Guards against a second authority that locks everybody out, and against orders to a cluster that has none.
+    /// Guards against a second authority that locks all servers and clients out, and against orders to a cluster that has none.
     #[test]
     fn the_first_authority_stays() {
         let mut security = Security::default();

@@ -24,7 +24,7 @@ impl fmt::Debug for AuthorityKeys {
 /// A change. All times are wall-clock times since 1970.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SecurityOrder {
-    /// Gives the cluster its first authority. `accepts_plain`: the cluster runs already, and is moved to TLS step by step.
+    /// Gives the cluster its first authority. `accepts_plain`: the cluster is already running, and is moved to TLS step by step.
     Begin {
         authority: AuthorityKeys,
         accepts_plain: bool,

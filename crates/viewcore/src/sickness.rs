@@ -1,15 +1,16 @@
 //! P37 (sick servers): which storage nodes are alive, but can't be relied on to confirm a write.
 //!
-//! | Sickness | Who says so | What follows |
+//! | Sickness | Source | Consequence |
 //! | --- | --- | --- |
-//! | disabled | the node itself | it is *out*: treated as dead, and refused when it registers |
-//! | unreachable | most of its witnesses, while the node itself is heard | the same |
+//! | disabled | the node itself | the node is *out*: treated as dead, and refused when it registers |
+//! | unreachable | most of its witnesses, while the leader hears the node | the node is out |
 //! | crashing | its registrations | operators are told not to rely on it |
-//! | stalling | the leader, from its [`Stalls`] | the same, and it leads nothing |
-//! | damaged | the node itself | the same, until it has repaired its store |
-//! | behind | a primary | the same; it stays in, because it has to catch up |
+//! | stalling | the leader, from the node's [`Stalls`] | operators are told, and the node is avoided as a primary |
+//! | damaged | the node itself | operators are told, until the node has repaired its store |
+//! | behind | a primary | operators are told; the node stays alive, because it has to catch up |
 //!
-//! A node is never put out if one of its partitions lacks a healthy majority. The little that it still does may be needed.
+//! The first two sicknesses are *grave*. A gravely sick node is not out while one of its partitions lacks a healthy majority, because
+//! the little that the node still does may be needed.
 //!
 //! No time limit can tell a busy node from an unreachable one. But a busy node is late with its heartbeats, too. So witnesses
 //! count only if the node shows signs of life from the beginning to the end of [`CONFIRMED_AFTER_MS`].
@@ -23,26 +24,27 @@ use types::NodeId;
 use types::health::{self, Trouble};
 use types::witnesses::witnesses_of;
 
+/// How long most witnesses must fail to reach a node, while the leader hears it, before the node counts as unreachable.
 const CONFIRMED_AFTER_MS: u64 = 1_500;
 /// A longer pause between two signs of life may explain why the witnesses got no answer.
 const SIGN_PAUSE_MAX_MS: u64 = 1_200;
 /// A node that was not heard for this long is simply dead, and its reports don't count any more.
 const HEARD_MAX_MS: u64 = 5_000;
-/// A single witness is believed to have a bad link after this time.
+/// A witness that can't reach a node for this long, while both are otherwise healthy, is reported as a bad link.
 const BAD_LINK_AFTER_MS: u64 = 5_000;
-/// This many crashes, each within the second value after the one before, are a loop.
+/// This many crashes, each within [`CRASH_PAUSE_MAX_MS`] of the one before, are a crash loop.
 const CRASHES_MIN: usize = 3;
 const CRASH_PAUSE_MAX_MS: u64 = 60_000;
 /// The loop is over when the node has run for twice as long as between its crashes, and at least for this long.
 const CALM_MIN_MS: u64 = 15_000;
-/// P55 (slow disks): a disk crawls if a write takes this long, and so many times as long as on the disks of most other nodes.
+/// P55 (slow disks): a disk *crawls* if a write takes this long, and [`CRAWLING_FACTOR`] times as long as on the disks of most other nodes.
 const CRAWLING_WRITE_MS: u64 = 1_000;
 const CRAWLING_FACTOR: u64 = 8;
 
 /// Why a node can't be relied on. It is displayed as a line that follows the node's name and a colon.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Sickness {
-    /// In the node's own words.
+    /// The reason, as the node reports it.
     Disabled(String),
     /// These witnesses get no answer.
     Unreachable(Vec<NodeId>),
@@ -53,12 +55,12 @@ pub enum Sickness {
 }
 
 impl Sickness {
-    /// Whether the cluster does without the node if it can.
+    /// Whether the sickness is grave: the node is treated as dead, unless a partition needs it.
     pub fn puts_out(&self) -> bool {
         matches!(self, Sickness::Disabled(_) | Sickness::Unreachable(_))
     }
 
-    /// Whether a load balancer should avoid the node. Damage costs its clients nothing, because other replicas take over.
+    /// Whether a load balancer should avoid the node. Damage doesn't affect the node's clients, because other replicas take over.
     pub fn concerns_clients(&self) -> bool {
         *self != Sickness::Damaged
     }
@@ -100,13 +102,14 @@ pub struct Sicknesses {
     charts: BTreeMap<NodeId, Chart>,
 }
 
+/// The health record of one node.
 #[derive(Clone, Debug, Default)]
 struct Chart {
     heard_ms: u64,
-    /// Since when it has shown signs of life without a pause.
+    /// Since when the node has been heard without a pause longer than [`SIGN_PAUSE_MAX_MS`].
     present_since_ms: u64,
     troubles: Vec<Trouble>,
-    /// Since when it has complained about each node.
+    /// For each peer that the node can't reach: since when it has reported that.
     complaints_ms: BTreeMap<NodeId, u64>,
     stuck_followers: BTreeSet<NodeId>,
     accusation: Option<Accusation>,
@@ -117,7 +120,7 @@ struct Chart {
     stalls: Stalls,
 }
 
-/// Most witnesses can't reach a node.
+/// Most witnesses report that they can't reach a node. That is confirmed after [`CONFIRMED_AFTER_MS`].
 #[derive(Clone, Debug)]
 struct Accusation {
     since_ms: u64,
@@ -136,7 +139,7 @@ impl Chart {
         last_ms.is_some_and(|last_ms| now_ms.saturating_sub(*last_ms) < CALM_MIN_MS.max(2 * longest_ms))
     }
 
-    /// A sickness that puts the node out.
+    /// The node's grave sickness, if it has one and is still heard.
     fn grave(&self, now_ms: u64) -> Option<Sickness> {
         let own = health::disabling(&self.troubles).map(|why| Sickness::Disabled(why.to_owned()));
         let confirmed = || self.accusation.as_ref().filter(|accusation| accusation.is_confirmed);
@@ -162,12 +165,13 @@ impl Sicknesses {
         chart.is_damaged = symptoms.is_damaged;
     }
 
-    /// A running node wants a new session. Without one, the leader cannot know whether its complaints still hold.
-    pub(crate) fn knocked(&mut self, node: NodeId, troubles: Vec<Trouble>, now_ms: u64) {
+    /// Records that a running node has asked for a new session. Its complaints about other nodes are dropped: without a session, the
+    /// leader can't know whether they still hold.
+    pub(crate) fn asked_for_session(&mut self, node: NodeId, troubles: Vec<Trouble>, now_ms: u64) {
         self.heartbeat(node, Symptoms { troubles, ..Symptoms::default() }, now_ms);
     }
 
-    /// A new process gets a new chance.
+    /// Clears the node's record when it has a new process. Only its crashes are kept.
     pub(crate) fn restarted(&mut self, node: NodeId, now_ms: u64) {
         let chart = self.charts.entry(node).or_default();
         let crashes_ms = std::mem::take(&mut chart.crashes_ms);
@@ -183,7 +187,7 @@ impl Sicknesses {
         crashes_ms.drain(..crashes_ms.len().saturating_sub(CRASHES_MIN));
     }
 
-    /// P62 (lasting knowledge): the node's latest crashes, and its stalls. No heartbeat tells a new leader of those.
+    /// P62 (lasting knowledge): the node's latest crashes, and its stalls. Heartbeats don't repeat them for a new leader.
     pub(crate) fn past(&self, node: NodeId) -> (Vec<u64>, Stalls) {
         self.charts.get(&node).map(|chart| (chart.crashes_ms.clone(), chart.stalls.clone())).unwrap_or_default()
     }
@@ -202,7 +206,7 @@ impl Sicknesses {
         times_ms.get(nodes.len() / 2).copied().unwrap_or(0)
     }
 
-    /// P55 (slow disks).
+    /// P55 (slow disks): updates each node's [`Stalls`] with its current activity.
     pub(crate) fn count_stalls(&mut self, state: &ClusterState, now_ms: u64) {
         let has_slow_disk = self.charts.values().any(|chart| chart.write_ms >= CRAWLING_WRITE_MS);
         let usual_ms = if has_slow_disk {
@@ -223,7 +227,7 @@ impl Sicknesses {
         }
     }
 
-    /// Nodes that should lead nothing, because they may stall again.
+    /// Nodes to avoid as primaries, because they may stall again.
     pub(crate) fn stalling(&self, now_ms: u64) -> impl Iterator<Item = NodeId> + '_ {
         self.charts.iter().filter(move |(_, chart)| chart.stalls.is_avoided(now_ms)).map(|(node, _)| *node)
     }
@@ -255,7 +259,7 @@ impl Sicknesses {
         }
     }
 
-    /// Nodes that may turn out to be unreachable. They should get no new work meanwhile.
+    /// Nodes that most of their witnesses can't reach, whether or not that is confirmed yet. Rebalancing avoids them as primaries.
     pub(crate) fn accused(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.charts.iter().filter(|(_, chart)| chart.accusation.is_some()).map(|(node, _)| *node)
     }
@@ -265,7 +269,7 @@ impl Sicknesses {
         self.charts.iter().filter(|(_, chart)| chart.grave(now_ms).is_some()).map(|(node, _)| *node).collect()
     }
 
-    /// Those of them that the cluster can do without.
+    /// The gravely sick nodes that are treated as dead: all their partitions have a healthy majority without them.
     pub(crate) fn out(&self, state: &ClusterState, now_ms: u64) -> BTreeSet<NodeId> {
         let grave = self.grave(now_ms);
         let mut out = grave.clone();
@@ -295,13 +299,13 @@ impl Sicknesses {
         sick
     }
 
-    /// What the running nodes say about themselves.
+    /// The troubles that the running nodes report about themselves.
     pub fn troubles(&self, now_ms: u64) -> impl Iterator<Item = (NodeId, &Trouble)> {
         let heard = self.charts.iter().filter(move |(_, chart)| chart.is_heard(now_ms));
         heard.flat_map(|(node, chart)| chart.troubles.iter().map(|trouble| (*node, trouble)))
     }
 
-    /// Pairs of otherwise healthy nodes of which the first can't reach the second. If a third one fails, they can't commit.
+    /// Pairs of otherwise healthy nodes of which the first can't reach the second. If a third replica fails, such a pair can't commit.
     pub fn bad_links(&self, state: &ClusterState, now_ms: u64) -> Vec<(NodeId, NodeId)> {
         // Since when a node has been healthy.
         let healthy_ms = |node: NodeId| {

@@ -7,42 +7,42 @@ use serde::{Deserialize, Serialize};
 
 /// Stalls that follow each other within this time are a series.
 const PAUSE_MAX_MS: u64 = 60_000;
-/// After this many, the node leads nothing. So clients don't wait for the next one.
+/// After this many stalls in a series, the node is avoided as a primary, so that clients don't wait during its next stall.
 const AVOIDED_FROM: u32 = 2;
-/// That lasts twice as long after each further stall.
+/// How long the node is avoided at first. Each further stall doubles the time, up to [`DOUBLINGS_MAX`] times.
 const AVOIDED_MIN_MS: u64 = 60_000;
 const DOUBLINGS_MAX: u32 = 4;
-/// After this many, operators are told not to rely on it.
+/// After this many stalls in a series, the node is reported as sick.
 const SICK_FROM: u32 = 3;
-/// That ends when it has worked for twice as long as between its last stalls, and at least for this long.
+/// The node is healthy again when it has worked for twice as long as between its last stalls, and at least for this long.
 const CALM_MIN_MS: u64 = 15_000;
-/// A disk that stays very slow stalls once in this time.
+/// A disk that stays very slow counts as one stall per this time.
 const SLOW_STALL_MS: u64 = 10_000;
 
-/// How a node is at one moment.
+/// A node's condition at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Activity {
     Working,
     /// Its disk is far slower than those of the others.
     Crawling,
-    /// It counts as dead, or will.
+    /// The node is dead in the view, or gravely sick.
     Stopped,
 }
 
 /// The stalls of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Stalls {
-    /// Of the one that is under way.
+    /// When the current stall began; `None` if the node is working.
     began_ms: Option<u64>,
-    /// How many the series has.
+    /// The number of ended stalls in the current series.
     count: u32,
     last_ended_ms: u64,
-    /// Between the ends of the last two.
+    /// The time between the ends of the last two stalls.
     pause_ms: u64,
 }
 
 impl Stalls {
-    /// The same stalls, by another clock.
+    /// The same stalls, with their times converted to another clock.
     pub(crate) fn converted(&self, convert: impl Fn(u64) -> u64) -> Stalls {
         Stalls { began_ms: self.began_ms.map(&convert), last_ended_ms: convert(self.last_ended_ms), ..*self }
     }
@@ -75,8 +75,8 @@ impl Stalls {
     pub(crate) fn is_sick(&self, now_ms: u64) -> bool {
         let calm_ms = self.pause_ms.saturating_mul(2).clamp(CALM_MIN_MS, 2 * PAUSE_MAX_MS);
         let is_series_long = self.count >= SICK_FROM && now_ms.saturating_sub(self.last_ended_ms) < calm_ms;
-        let is_in_third = self.began_ms.is_some_and(|began_ms| self.is_avoided(began_ms));
-        is_series_long || is_in_third
+        let stalls_while_avoided = self.began_ms.is_some_and(|began_ms| self.is_avoided(began_ms));
+        is_series_long || stalls_while_avoided
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
         stalls.observe(Activity::Working, at_s * 1_000);
     }
 
-    /// For how many seconds after `from_s`.
+    /// For how many seconds after `from_s` the condition holds.
     fn lasts(from_s: u64, holds: impl Fn(u64) -> bool) -> usize {
         (from_s..).take_while(|second| holds(second * 1_000)).count()
     }

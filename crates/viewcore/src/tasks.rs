@@ -1,7 +1,7 @@
-//! P38 (tasks): programs without a disk, and the work that users expect of them.
+//! P38 (tasks): tracks the programs without a disk (etcd fronts, archivers, restores), and the work that users expect of them.
 //!
-//! [`Programs`] is who reports to this member now. The [`Roster`] remembers the tasks, so that one without any program is
-//! noticed, even after a restart of all viewleaders.
+//! [`Programs`] holds the programs that currently report to this member. The [`Roster`] remembers the tasks, so that a task without any
+//! program is noticed, even after a restart of all viewleaders.
 //!
 //! The roster is not in the Raft log. Nothing is decided by it, and earlier versions could not read such entries. Each member
 //! keeps a copy, and [merges](Roster::merge) those of the others: for each task, the latest change wins.
@@ -14,13 +14,13 @@ use types::health::{Program, Severity, Task, Trouble, Usage};
 
 /// A program that has not reported for this long is gone.
 pub const SILENCE_MAX_MS: u64 = 8_000;
-/// A member that returns after a longer time may bring back a task that is done.
+/// How long the roster keeps a task that is done. A member that returns after a longer time may bring the task back.
 const DONE_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 /// A backup that was not current for this long is behind.
 pub const BACKUP_AGE_MAX_MS: u64 = 60_000;
-/// Each change of the roster is written to the disks.
+/// The roster's time of a backup is rounded down to a multiple of this, because each change of the roster is written to disk.
 const BACKUP_NOTE_MS: u64 = 60_000;
-/// A front that has died is named for this long, unless another one takes its place.
+/// A front that has died is reported for this long, unless another one takes its place.
 const DEAD_NAMED_MS: u64 = 3_600_000;
 /// The most fronts or namespaces that one line names.
 const NAMED_MAX: usize = 4;
@@ -62,11 +62,11 @@ impl Roster {
 
     fn put(&mut self, kind: &str, name: &str, entry: Entry) -> bool {
         let has_room = self.0.values().map(BTreeMap::len).sum::<usize>() < TASKS_MAX;
-        let is_news = self.get(kind, name).map_or(has_room, |known| *known < entry);
-        if is_news {
+        let is_newer = self.get(kind, name).map_or(has_room, |known| *known < entry);
+        if is_newer {
             self.0.entry(kind.to_owned()).or_default().insert(name.to_owned(), entry);
         }
-        is_news
+        is_newer
     }
 
     fn set(&mut self, task: &Task, stage: Stage, agreed_ms: u64) -> bool {
@@ -93,7 +93,7 @@ impl Roster {
         self.set(&Task { note, ..Task::new(NOTES.0, NOTES.1) }, Stage::Done, agreed_ms)
     }
 
-    /// Takes over what another member knows. Returns whether the roster has changed.
+    /// Merges another member's roster into this one. Returns whether the roster has changed.
     pub fn merge(&mut self, other: &Roster, agreed_ms: u64) -> bool {
         let before = self.clone();
         for (kind, name, entry) in other.entries() {
@@ -114,14 +114,14 @@ pub struct Programs {
     /// The age of each backup, and when it was reported. The roster knows that only by the wall clock, which may have jumped, and only
     /// to a [`BACKUP_NOTE_MS`].
     backups: BTreeMap<String, (u64, u64)>,
-    /// Also those that are silent, by their ID.
+    /// All known fronts by their ID, including the silent ones.
     fronts: BTreeMap<u64, Front>,
 }
 
 #[derive(Clone, Debug)]
 struct Front {
     address: String,
-    /// When it was first heard. 0 once it has taken the place of a front, so that it takes no other.
+    /// When it was first heard. 0 once it has taken the place of a front, so that it replaces no second front.
     new_since_ms: u64,
     heard_ms: u64,
     /// Its silence counts from here: from its last report, or from the beginning of this leadership.
@@ -137,10 +137,10 @@ impl Front {
 }
 
 impl Programs {
-    /// Takes a report. `now_ms` never jumps, and `agreed_ms` is the time of day. Returns whether the roster has changed.
+    /// Records a program's report. `now_ms` never jumps, and `agreed_ms` is the time of day. Returns whether the roster has changed.
     pub fn report(&mut self, mut program: Program, roster: &mut Roster, now_ms: u64, agreed_ms: u64) -> bool {
         self.heard.retain(|_, (_, heard_ms)| now_ms.saturating_sub(*heard_ms) <= SILENCE_MAX_MS);
-        // An earlier report may have been overtaken by the last one.
+        // The program's final report may have overtaken an earlier one, which is then ignored.
         if self.heard.get(&program.id).is_some_and(|(known, _)| known.is_leaving) {
             return false;
         }
@@ -176,7 +176,7 @@ impl Programs {
         let new_since_ms = match self.fronts.remove(&program.id) {
             Some(known) => known.new_since_ms,
             None => {
-                // If that one still runs, it is back with its next report.
+                // The new front replaces any front at its address. If that front still runs, its next report adds it again.
                 let predecessors = self.fronts.extract_if(.., |_, front| front.address == *address).count();
                 if predecessors == 0 { now_ms } else { 0 }
             }
@@ -195,12 +195,13 @@ impl Programs {
         }
     }
 
-    /// Call it after each report of the program with this ID.
+    /// Records whether the front notes which call owns a lock's key. Call it after each report of the program with this ID.
     pub fn set_notes_callers(&mut self, id: u64, notes_callers: bool) {
         self.fronts.entry(id).and_modify(|front| front.notes_callers = notes_callers);
     }
 
-    /// P57 (etcd's locks): whether no front of release 0.5 or earlier may be running. A silent one may still reach the storage nodes.
+    /// P57 (etcd's locks): whether no front of release 0.5 or earlier may be running. Silent fronts count too, because they may still
+    /// reach the storage nodes.
     pub fn all_note_callers(&self) -> bool {
         self.fronts.values().all(|front| front.notes_callers)
     }
@@ -214,14 +215,14 @@ impl Programs {
     }
 
     /// The addresses of the fronts that have died. A front is replaced by one at its address, or by any that has started after
-    /// its death. Only the leader knows.
+    /// its death. Only the leader has this information.
     pub fn dead_fronts(&self, now_ms: u64) -> Vec<String> {
         let mut dead = Vec::from_iter(self.known_fronts(now_ms).into_values().filter(|front| front.is_dead(now_ms)));
         dead.sort_by_key(|front| front.heard_ms);
         dead.into_iter().map(|front| front.address).collect()
     }
 
-    /// P62 (lasting knowledge).
+    /// P62 (lasting knowledge): what the next leader should know about the fronts.
     pub fn notes(&self, now_ms: u64) -> Vec<FrontNotes> {
         let fronts = self.known_fronts(now_ms);
         let last_start_ms = fronts.values().map(|front| front.new_since_ms).max().unwrap_or(0);
@@ -236,7 +237,7 @@ impl Programs {
         fronts.into_iter().map(notes).collect()
     }
 
-    /// This member begins to lead. The fronts that were running get the usual time to report to it.
+    /// Loads the fronts from the notes when this member begins to lead. The fronts that were running get the usual time to report to it.
     pub fn recall(&mut self, notes: &Notes, now: Moment) {
         let convert = notes.clock(now);
         let front = |notes: &FrontNotes| {
@@ -279,7 +280,7 @@ impl Programs {
         Some(self.reported_age_ms(name, now_ms).map_or(by_note_ms, |age_ms| age_ms.min(by_note_ms)))
     }
 
-    /// By kind and address.
+    /// The programs that are running, sorted by kind and address.
     pub fn running(&self, now_ms: u64) -> Vec<&Program> {
         let heard = self.heard.values().filter(|(_, heard_ms)| now_ms.saturating_sub(*heard_ms) <= SILENCE_MAX_MS);
         let mut running: Vec<&Program> =
@@ -307,7 +308,7 @@ impl Programs {
                 (Task::RESTORE, _) => None,
                 (_, Some(reports)) => shared_trouble(&format!("{kind} {name}"), reports),
                 (Task::NAMESPACE, None) => without_front(name, entry.stage, has_listened),
-                // A later version knows what that means.
+                // The kind of task comes from a later version, so this version can't judge it.
                 (_, None) => None,
             };
             Task { note: entry.note.clone(), trouble, usage, age_ms, ..Task::new(kind, name) }
@@ -316,7 +317,7 @@ impl Programs {
     }
 }
 
-/// Each new front takes the place of the last one that died before it, even if it has died itself since.
+/// Each new front replaces the last front that died before it started, even if the new front has died since.
 fn forget_replaced(fronts: &mut BTreeMap<u64, Front>, now_ms: u64) {
     let mut newcomers = Vec::from_iter(fronts.iter().map(|(id, front)| (front.new_since_ms, *id)));
     newcomers.sort_unstable();
@@ -330,7 +331,7 @@ fn forget_replaced(fronts: &mut BTreeMap<u64, Front>, now_ms: u64) {
     }
 }
 
-/// The troubles of these tasks, and of the [dead fronts](Programs::dead_fronts). Namespaces that have the same one share a line.
+/// The troubles of these tasks, and of the [dead fronts](Programs::dead_fronts). Namespaces with the same trouble share a line.
 pub fn lines(tasks: &[Task], dead_fronts: &[String]) -> Vec<Trouble> {
     let addresses = list(dead_fronts, NAMED_MAX, "addresses");
     let deaths = match dead_fronts.len() {
@@ -371,7 +372,7 @@ pub fn full_namespaces(tasks: &[Task]) -> Vec<String> {
 
 type Report<'a> = (&'a Program, &'a Task);
 
-/// Users notice a disabled program only if all programs of the task are.
+/// The worst trouble that a task's programs report. Users notice a disabled program only if all programs of the task are disabled.
 fn shared_trouble(task: &str, reports: &[Report<'_>]) -> Option<Trouble> {
     let troubles = || reports.iter().filter_map(|(program, task)| Some((program, task.trouble.as_ref()?)));
     let (program, Trouble { severity, what }) = troubles().max_by_key(|(_, trouble)| trouble.severity)?;
@@ -383,8 +384,8 @@ fn shared_trouble(task: &str, reports: &[Report<'_>]) -> Option<Trouble> {
     })
 }
 
-/// Short troubles are normal for a backup. Its archiver reports them as warnings, which count only if it is behind, and lasting ones
-/// as failures.
+/// Short troubles are normal for a backup. The archiver reports them as warnings, which count only if the backup is behind. It reports
+/// lasting troubles as failures.
 fn backup_trouble(name: &str, age_ms: Option<u64>, reports: Option<&Vec<Report<'_>>>) -> Option<Trouble> {
     let troubles = || reports.into_iter().flatten().filter_map(|(_, task)| task.trouble.as_ref());
     let notice = troubles().find(|trouble| trouble.severity == Severity::Notice);

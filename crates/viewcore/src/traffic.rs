@@ -24,7 +24,7 @@ pub struct Second {
     pub at_ms: u64,
     pub reads: u64,
     pub writes: u64,
-    /// Half of the requests were answered within this time, and 99 % within the other. 0: there were none.
+    /// The median and the 99th percentile of the latencies; 0 if there were no requests.
     pub p50_us: u32,
     pub p99_us: u32,
 }
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!((traffic.requests(NodeId(1)), traffic.requests(NodeId(2))), (98, 0));
     }
 
-    /// Guards against a minute that grows for ever.
+    /// Guards against a list of seconds that grows without limit.
     #[test]
     fn a_minute_is_remembered() {
         let mut traffic = Traffic::default();

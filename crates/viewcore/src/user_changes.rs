@@ -1,6 +1,6 @@
 //! Changes of the cluster's users.
 //!
-//! Each one begins an epoch, although the view stays the same. Storage nodes get the users before the view of that epoch,
+//! Each change begins an epoch, although the view stays the same. Storage nodes get the users before the view of that epoch,
 //! and report the epoch that they have reached. So operators can see which nodes know a change.
 
 use crate::cluster_state::ClusterState;
@@ -32,8 +32,9 @@ impl ClusterState {
         Ok(Done::Operated(self.epoch()))
     }
 
-    /// After a loss of changes, storage nodes may have users of a later epoch than the group. They take those of the group
-    /// once these are newer. If the group has none left, the nodes keep theirs, so that nothing is open by accident.
+    /// After a loss of changes, storage nodes may have users of a later epoch than the group's. This gives the group's users the
+    /// current epoch, so that the nodes accept them. If the group has no users left, the nodes keep theirs, so that the cluster doesn't
+    /// become open to all clients by accident.
     pub(crate) fn renew_users(&mut self) {
         let epoch = self.epoch();
         if !self.users.is_open() {

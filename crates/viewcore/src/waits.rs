@@ -1,4 +1,4 @@
-//! For how long partitions have not been served, and moves have not advanced. Both are normal for a moment.
+//! Tracks how long partitions have not been served, and how long moves have made no progress. Both are normal for a moment.
 
 use crate::cluster_state::ClusterState;
 use crate::heartbeats::{Heartbeats, Hindrance};
@@ -6,24 +6,24 @@ use crate::{partition_health, rebalance_progress};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{NodeId, PartitionId};
 
-/// A partition that is served again within this time is not worth a word.
+/// A partition that is served again within this time is not reported.
 const SERVICE_PATIENCE_MS: u64 = 1_500;
 /// A new primary may take this long to find that it can't commit either. A shorter time of service doesn't end a wait.
 const RELAPSE_MS: u64 = 1_500;
-/// P60 (moves end): the same for a move that is hindered.
+/// P60 (moves end): a move that is hindered for less than this time is not reported.
 const MOVE_PATIENCE_MS: u64 = 10_000;
 
-/// What one leader has seen at its looks.
+/// The results of one leader's periodic checks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Waits {
-    /// The first and the last look at which each partition was not served.
+    /// The times of the first and the last check at which each partition was not served.
     unserved_ms: BTreeMap<PartitionId, (u64, u64)>,
-    /// Since when each move has been hindered, and by what at the last look.
+    /// Since when each move has been hindered, and the cause at the last check.
     hindered: BTreeMap<PartitionId, (u64, String)>,
 }
 
 impl Waits {
-    pub(crate) fn look(
+    pub(crate) fn check(
         &mut self,
         state: &ClusterState,
         heartbeats: &Heartbeats,
@@ -46,7 +46,7 @@ impl Waits {
         }
     }
 
-    /// For a partition that is not served now.
+    /// Whether a partition that is not served now has been unserved for long enough to be reported.
     pub(crate) fn is_overdue(&self, partition: PartitionId) -> bool {
         self.unserved_ms.get(&partition).is_some_and(|(first_ms, last_ms)| *last_ms >= first_ms + SERVICE_PATIENCE_MS)
     }

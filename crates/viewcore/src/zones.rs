@@ -1,11 +1,11 @@
-//! P64 (zones): when a partition keeps its majority without any one zone.
+//! P64 (zones): computes whether partitions keep their majority when any one zone fails.
 
 use crate::cluster_state::ClusterState;
 use std::collections::BTreeMap;
 use types::placement::MayFail;
 use types::{Configuration, NodeId, PartitionId};
 
-/// How many of so many replicas may fail, and so may share a zone.
+/// How many of a partition's `replicas` may fail without loss of the majority. That many may share a zone.
 pub(crate) fn spare(replicas: usize) -> usize {
     replicas.saturating_sub(1) / 2
 }
@@ -58,7 +58,7 @@ impl Zones {
         suffice(&sizes(nodes.map(|node| self.number(node))), replicas)
     }
 
-    /// Whether the cluster's nodes are in enough zones: dead ones included, but not those that an operator lets go.
+    /// Whether the cluster's nodes are in enough zones: dead ones included, but not draining or removed nodes.
     pub(crate) fn suffice_for(&self, state: &ClusterState) -> bool {
         let staying = state.nodes().filter(|info| !info.duty.leaves()).map(|info| info.id);
         state.view().is_some_and(|view| self.suffice(staying, view.replication.into()))

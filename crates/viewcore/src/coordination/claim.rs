@@ -1,4 +1,4 @@
-//! A claim on a lock: who wants it, and for how long.
+//! A claim on a lock: the client that wants the lock, and the lease that the claim belongs to.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
-//! How long ago each lease was renewed, as far as leaders have told the group. The next leader continues from there.
+//! How long ago each lease was renewed, according to the leaders' reports in the log. A new leader continues from these ages.
 //!
-//! A leader reports how long it has led since its last report. A renewal begins to age with the first report whose leader had
-//! seen it. So an age is never too high, contains no time without a leader, and does not depend on any wall clock.
+//! A leader reports how long it has led since its last report. A renewal begins to age with the first report that a leader makes after
+//! it has seen the renewal. So an age is never too high, contains no time without a leader, and does not depend on any wall clock.
 //!
 //! Members of version 0.2 ignore the reports. Members may therefore know different ages, and applying a request must never
 //! depend on them. Only the leader's [`LeaseClock`](super::LeaseClock) reads them.
@@ -44,7 +44,7 @@ impl TimeReport {
 pub struct LeaseAges {
     /// The sum of all reports.
     reported_ms: u64,
-    /// For the last renewal of each lease: that sum when the renewal began to age. The newest renewals may be missing.
+    /// For the last renewal of each lease: the value of `reported_ms` when the renewal began to age. The newest renewals may be missing.
     began_ms: BTreeMap<u64, u64>,
 }
 

@@ -1,6 +1,6 @@
 //! The leader's clock for leases: finds those that were not renewed in time.
 //!
-//! A lease's TTL counts from the moment when *this leader* saw the renewal applied. That is never earlier than the
+//! A lease's TTL counts from the moment when *this leader* saw the renewal applied. That moment is never earlier than the
 //! client sent it. For renewals that earlier leaders saw, a new leader subtracts the age that they have reported.
 //!
 //! The clock ends nothing itself. It names the expired leases with the renewals that it counted from, and the group
@@ -15,7 +15,7 @@ use types::LeaseId;
 pub const MARGIN_MS: u64 = 1000;
 /// The time between two reports while there are leases. Each is an entry in the log.
 const REPORT_INTERVAL_MS: u64 = 350;
-/// A leader that does not look at its clock for longer was suspended, or was waiting for a majority.
+/// The most time that one step of the clock counts. After a longer gap, the leader was suspended or was waiting for a majority.
 const STEP_MAX_MS: u64 = 1000;
 
 /// The time of one leadership, without the stretches in which clients could not renew their leases.
@@ -43,7 +43,7 @@ pub struct LeaseClock {
     deadlines: BTreeMap<LeaseId, (u64, u64)>,
     by_deadline: BTreeSet<(u64, LeaseId)>,
     began_ms: u64,
-    /// The time up to here is reported.
+    /// The time of the last [`TimeReport`], or `began_ms` before the first report.
     reported_ms: u64,
 }
 
@@ -55,7 +55,7 @@ impl LeaseClock {
         clock
     }
 
-    /// Takes in all renewals since the last call. Their TTLs count from `now_ms`, less their reported ages.
+    /// Records all renewals since the last call. Their TTLs count from `now_ms`, less their reported ages.
     pub fn observe(&mut self, now_ms: u64, leases: &Leases) {
         for (id, lease) in leases.renewed_after(self.last_renewal) {
             self.last_renewal = lease.renewal;

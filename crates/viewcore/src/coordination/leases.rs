@@ -85,7 +85,8 @@ impl Leases {
         &self.ages
     }
 
-    /// A member of version 0.2 passes on the ages that it has received, also when their leases have been renewed since.
+    /// Restores the ages from a snapshot, and drops the outdated ones. A member of version 0.2 passes on the ages that it has received,
+    /// even if their leases have been renewed since.
     pub(super) fn set_ages(&mut self, ages: LeaseAges) {
         self.ages = ages;
         self.ages.retain(&self.by_renewal);
@@ -146,7 +147,7 @@ impl Leases {
         newer.filter_map(|(_, id)| self.leases.get(id).map(|lease| (*id, lease)))
     }
 
-    /// Leaves out this many IDs, as if their leases had ended. Renewals may be lost too, so every TTL begins again.
+    /// Skips this many IDs, as if their leases had ended. Renewals may be lost too, so every TTL begins again.
     pub(super) fn skip(&mut self, count: u32) {
         self.ages = LeaseAges::default();
         self.minted = self.minted.saturating_add(count.into());

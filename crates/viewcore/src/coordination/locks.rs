@@ -74,7 +74,7 @@ impl Locks {
         self.get(name).filter(|lock| is_of(&lock.holder.claim, lease, number)).map(|lock| lock.holder.token)
     }
 
-    /// The newest fencing token of all locks. Storage nodes believe no newer one.
+    /// The newest fencing token of all locks. Storage nodes accept no newer token.
     pub fn tokens_issued(&self) -> FencingToken {
         FencingToken(self.tokens_minted)
     }
@@ -96,13 +96,13 @@ impl Locks {
         self.tokens_issued()
     }
 
-    /// Leaves out this many tokens. Returns the newest one.
+    /// Skips this many tokens. Returns the newest token.
     pub(super) fn skip_tokens(&mut self, count: u32) -> FencingToken {
         self.tokens_minted = self.tokens_minted.saturating_add(count.into());
         self.tokens_issued()
     }
 
-    /// Which grants have ended. It stays true, so a member that is behind may say it, too.
+    /// The grants that have ended. An ended grant never comes back, so a member that is behind may report this, too.
     pub fn ended_grants(&self) -> EndedGrants {
         EndedGrants::new(FencingToken(self.tokens_minted), self.locks.values().map(|lock| lock.holder.token))
     }
@@ -260,7 +260,7 @@ impl Locks {
         self.update_lease(leases, name, before.claim.lease);
     }
 
-    /// A claim was replaced by one of `lease`.
+    /// Updates both leases after a claim of `lease` has replaced the claim `before`.
     fn replaced(&self, leases: &mut Leases, name: &str, before: &Claim, lease: LeaseId) {
         leases.claim_over(before.lease, before.number);
         self.update_lease(leases, name, before.lease);

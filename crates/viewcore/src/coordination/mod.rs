@@ -74,7 +74,7 @@ impl Coordination {
         self.locks.retired_tokens()
     }
 
-    /// Restores them from a snapshot.
+    /// Restores [`Coordination::retired_tokens`] from a snapshot.
     pub fn set_retired_tokens(&mut self, through: FencingToken) {
         self.locks.set_retired_tokens(through);
     }

@@ -21,8 +21,8 @@ pub enum Request {
     KeepAlive(Vec<LeaseId>),
     /// Ends a lease now.
     Revoke(LeaseId),
-    /// Ends expired leases. Each comes with the renewal that the leader's clock counted from. Also carries a
-    /// [`TimeReport`].
+    /// Ends expired leases. Each comes with the renewal that the leader's clock counted from. A [`TimeReport`](super::TimeReport) is
+    /// encoded as this request, too.
     Expire(Vec<(LeaseId, u64)>),
     /// Takes a lock.
     Acquire {
@@ -63,9 +63,10 @@ pub enum Request {
     /// Issue only tokens after this one. Those up to it belong to a cluster whose backup was restored here. With 0, this only
     /// asks for the newest token.
     RetireTokens(FencingToken),
-    /// The end of the group's log may be lost, with newer leases and locks. Skips as many numbers, so that none is issued twice.
+    /// Skips this many lease IDs and fencing tokens, so that none is issued twice. It is used when the end of the group's log may be
+    /// lost, together with the leases and locks in it.
     SkipNumbers(u32),
-    /// Issue only lease IDs after this one, so that no client of an earlier cluster or group renews the lease of another.
+    /// Issue only lease IDs after this one, so that no client of an earlier cluster or group renews another client's lease.
     RetireLeases(u64),
 }
 
@@ -115,7 +116,7 @@ pub enum Done {
     },
     /// For each lease, in the same order, whether it is alive.
     KeptAlive(Vec<bool>),
-    /// The lease has ended. It was alive until now if this is true.
+    /// The lease has ended. The value is true if this request ended it.
     Revoked(bool),
     /// The number of leases that ended.
     Expired(usize),
@@ -126,7 +127,7 @@ pub enum Done {
         /// The number of clients that wait before it.
         ahead: usize,
     },
-    /// The client does not hold the lock with this token any more. It did until now if this is true.
+    /// The client does not hold the lock with this token any more. The value is true if this request released the lock.
     Released(bool),
     /// The client does not wait any more.
     Abandoned,
@@ -192,5 +193,6 @@ fn check_value(value: &Bytes) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Leaves room for more tokens than any cluster issues, and for programs that keep numbers as 64-bit floats.
+/// The highest fencing token or lease ID that may be retired. No cluster issues that many, and programs that keep numbers as 64-bit
+/// floats can still represent it.
 const RETIRED_TOKENS_MAX: FencingToken = FencingToken(1 << 53);

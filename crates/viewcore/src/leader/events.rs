@@ -1,4 +1,4 @@
-//! What goes into a [`Leader`](super::Leader), and what comes out.
+//! The inputs and outputs of a [`Leader`](super::Leader).
 
 use crate::command::Command;
 use crate::heartbeats::Heartbeat;
@@ -21,7 +21,7 @@ pub enum Event {
         /// Whether this is a new process of a node that was known before.
         restarted: bool,
     },
-    /// The node that has just registered says that its last start has crashed.
+    /// The node that has just registered reports that its previous process crashed.
     Crashed(NodeId),
     /// A node's session ended.
     SessionEnded(NodeId),
@@ -55,7 +55,7 @@ pub enum Event {
     },
 }
 
-/// Something that a leader wants done.
+/// An action that the leader's caller must carry out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Write this command to the log. Then send [`Event::Settled`], whatever the result.

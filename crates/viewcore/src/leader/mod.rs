@@ -1,9 +1,9 @@
-//! The memory of one leadership: events in, effects out.
+//! The leader's in-memory state during one Raft term. It takes events and returns effects.
 //!
 //! The Raft leader passes everything that concerns storage nodes to [`Leader::step`] and carries out the effects: it
 //! proposes commands, one at a time, and probes addresses. Each leadership starts with a new `Leader`.
 //!
-//! [`node_states`] says what the leader can think of a node, and [`next_change`] what it proposes.
+//! [`node_states`] lists the states in which the leader can see a node, and [`next_change`] chooses what the leader proposes.
 
 mod events;
 mod next_change;
@@ -28,29 +28,31 @@ use types::health::Trouble;
 use types::limits::HEARTBEAT_EVERY;
 use types::{BootNonce, NodeId, PartitionId, Term};
 
-/// P55 (slow disks): a takeover needs this many writes one after the other, with time to spare. So long may a primary wait.
+/// P55 (slow disks): an upper bound on the sequential disk writes of a takeover. A stuck primary is replaced only after it has waited
+/// as long as this many writes take.
 const WRITES_PER_STEP: u64 = 10;
+/// The upper limit of that wait, however slow the disks are.
 const SLOW_WAIT_MAX_MS: u64 = 30_000;
-/// The time between two looks at all partitions.
-const LOOK_PAUSE_MS: u64 = 500;
+/// The time between two checks for partitions that are not served and moves that make no progress.
+const WAITS_CHECK_PAUSE_MS: u64 = 500;
 /// The time between two probes of a node.
 const PROBE_PAUSE_MS: u64 = 100;
 /// P19 (failover): the heartbeat of a node that has waited longer for an answer is no sign of life. The node may be able to
 /// send, but not to receive.
 const UNANSWERED_MAX_MS: u64 = HEARTBEAT_EVERY.as_millis() as u64 * 3 / 4;
 
-/// P32 (stale copies): a new start of a node waits until the last one has been silent for this long, or has closed its session.
+/// P32 (stale copies): a node's new process waits until the previous process has been silent for this long, or has closed its session.
 const STILL_HEARD_MS: u64 = 1_000;
-/// If the last start is still heard this long after the new one first asked, they are two processes.
+/// If the previous process is still heard this long after the new process first asked to register, both are running.
 const SECOND_PROCESS_AFTER_MS: u64 = 3_000;
 
-/// What to do with a new start of a known node.
+/// The answer to a new process that wants to register as a known node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NewStart {
     Register,
-    /// The last start may still run. The new one should ask again.
+    /// The previous process may still be running. The new process should ask again.
     Wait,
-    /// The last start runs, so the new one runs on a copy of its data directory.
+    /// The previous process is running, so the new process runs on a copy of the data directory.
     Refuse,
 }
 
@@ -71,7 +73,7 @@ struct Stuck {
     reported_ms: u64,
 }
 
-/// The memory of one leadership.
+/// The leader's in-memory state during one Raft term.
 #[derive(Clone, Debug)]
 pub struct Leader {
     settings: LeaderSettings,
@@ -91,17 +93,17 @@ pub struct Leader {
     joined_ms: u64,
     /// A proposal is on its way. The next one waits for its result.
     proposing: bool,
-    /// The last time at which something changed that balancing should wait for.
+    /// When the pause before the next balancing of primaries began. Registrations, failovers, moves and balancing itself restart it.
     unrest_ms: u64,
     /// The time of the last change that moved replicas.
     stepped_ms: u64,
     dead_since_ms: BTreeMap<NodeId, u64>,
     waits: Waits,
-    next_look_ms: u64,
+    next_waits_check_ms: u64,
     partitions: PartitionIndex,
     move_queue: MoveQueue,
     lost_changes: LostChanges,
-    /// New starts that wait, and since when.
+    /// The new processes that wait to register, each with the time of its first attempt.
     new_starts: BTreeMap<NodeId, (BootNonce, u64)>,
 }
 
@@ -125,7 +127,7 @@ impl Leader {
             proposing: false,
             dead_since_ms: BTreeMap::new(),
             waits: Waits::default(),
-            next_look_ms: now_ms,
+            next_waits_check_ms: now_ms,
             partitions: PartitionIndex::default(),
             move_queue: MoveQueue::default(),
             lost_changes: LostChanges::default(),
@@ -135,7 +137,7 @@ impl Leader {
         }
     }
 
-    /// P62 (lasting knowledge): takes over what earlier leaders have noted. Call it before the first event.
+    /// P62 (lasting knowledge): loads the notes of earlier leaders. Call it before the first event.
     pub fn recall(&mut self, notes: &Notes, now: Moment) {
         let (convert, unwatched_ms) = (notes.clock(now), notes.unwatched_ms(now));
         for NodeNotes { node, dead_since_ms, restarts_ms, crashes_ms, stalls, group: _ } in &notes.nodes {
@@ -164,7 +166,7 @@ impl Leader {
         &self.waits
     }
 
-    /// `None` if the node is alive.
+    /// How long the node has been dead; `None` if it is alive.
     pub fn dead_for_ms(&self, node: NodeId, now_ms: u64) -> Option<u64> {
         Some(now_ms.saturating_sub(*self.dead_since_ms.get(&node)?))
     }
@@ -174,7 +176,7 @@ impl Leader {
         &self.heartbeats
     }
 
-    /// P37 (sick servers).
+    /// P37 (sick servers): what the leader knows about the nodes' health.
     pub fn sicknesses(&self) -> &Sicknesses {
         &self.sicknesses
     }
@@ -184,12 +186,13 @@ impl Leader {
         self.detector.silent_for_ms(node, now_ms)
     }
 
-    /// Nodes that claim to have seen later epochs than the group's, though nobody confirms it.
+    /// Nodes that claim to have seen later epochs than the group's, although no other node confirms it.
     pub fn claimants(&self, now_ms: u64) -> impl Iterator<Item = NodeId> + '_ {
         self.lost_changes.unconfirmed(now_ms)
     }
 
-    /// P32 (stale copies): a copy never displaces a node that is still heard.
+    /// P32 (stale copies): decides whether a node's new process may register. A process on a copied data directory never displaces a
+    /// node that is still heard.
     pub fn judge_new_start(&mut self, now_ms: u64, node: NodeId, nonce: BootNonce) -> NewStart {
         let waiting = self.new_starts.remove(&node).filter(|(known, _)| *known == nonce);
         let silent_ms = self.detector.silent_for_ms(node, now_ms).filter(|_| self.sessions.contains(&node));
@@ -201,8 +204,8 @@ impl Leader {
         if now_ms >= since_ms + silent_ms + SECOND_PROCESS_AFTER_MS { NewStart::Refuse } else { NewStart::Wait }
     }
 
-    /// P37 (sick servers): a running node wants a new session. Returns why it must stay out, if it must. A registration would
-    /// mark it alive.
+    /// P37 (sick servers): decides whether a running node may open a new session. Returns the sickness for which it is refused, if any.
+    /// A registration would mark the node alive.
     pub fn judge_return(
         &mut self,
         now_ms: u64,
@@ -210,7 +213,7 @@ impl Leader {
         troubles: Vec<Trouble>,
         state: &ClusterState,
     ) -> Option<Sickness> {
-        self.sicknesses.knocked(node, troubles, now_ms);
+        self.sicknesses.asked_for_session(node, troubles, now_ms);
         self.sicknesses.all(state, now_ms).remove(&node).filter(|_| self.sicknesses.out(state, now_ms).contains(&node))
     }
 
@@ -250,8 +253,8 @@ impl Leader {
                 }
                 self.sicknesses.heartbeat(node, std::mem::take(&mut heartbeat.symptoms), now_ms);
                 self.heartbeats.add(node, heartbeat);
-                // Heartbeats are by far the most frequent events. Everything but a silent node and a full learner can
-                // wait for the next tick.
+                // Heartbeats are by far the most frequent events. Only a report of a silent node or of a learner that has caught up is
+                // planned for at once. Everything else waits for the next tick.
                 if !is_urgent {
                     return effects;
                 }
@@ -270,7 +273,7 @@ impl Leader {
                 }
             }
             Event::Suspect(node) => {
-                // In a large cluster, hundreds of nodes lose their connection to a dead one. The probe tells whether it is.
+                // In a large cluster, hundreds of nodes lose their connection to a dead one. Only the probe shows whether it is dead.
                 self.probe(now_ms, node, state, &mut effects);
                 return effects;
             }
@@ -295,7 +298,8 @@ impl Leader {
         effects
     }
 
-    /// P55 (slow disks): another primary would have to wait just as long, and for its takeover as well.
+    /// P55 (slow disks): how long a stuck primary must have waited before it is replaced. If the disks are slow, another primary would
+    /// have to wait just as long, and would need a takeover as well.
     fn wait_for_disks_ms(&self, state: &ClusterState, replicas: &[NodeId]) -> u64 {
         (WRITES_PER_STEP * self.sicknesses.majority_write_ms(state, replicas)).min(SLOW_WAIT_MAX_MS)
     }
@@ -307,9 +311,9 @@ impl Leader {
         self.sicknesses.review(state, answers, now_ms);
         let since_ms = |node: NodeId| (node, self.dead_since_ms.get(&node).copied().unwrap_or(now_ms));
         self.dead_since_ms = state.nodes().filter(|info| !info.alive).map(|info| since_ms(info.id)).collect();
-        if now_ms >= self.next_look_ms {
-            self.next_look_ms = now_ms + LOOK_PAUSE_MS;
-            self.waits.look(state, &self.heartbeats, &self.doubtful(now_ms), now_ms);
+        if now_ms >= self.next_waits_check_ms {
+            self.next_waits_check_ms = now_ms + WAITS_CHECK_PAUSE_MS;
+            self.waits.check(state, &self.heartbeats, &self.doubtful(now_ms), now_ms);
         }
         // The port of a node that has just lost its session may still have been open at the first probe.
         let without_session: Vec<NodeId> =
@@ -339,8 +343,8 @@ impl Leader {
         }
     }
 
-    /// `newcomer` is alive at an address that the view also gives to other nodes. Those that are silent or have no
-    /// session are gone.
+    /// `newcomer` is alive at an address that the view may also give to other nodes. If such a node is silent or has no session, that
+    /// is evidence of its death, like a refused connection.
     fn took_over_address(&mut self, now_ms: u64, newcomer: NodeId, state: &ClusterState) {
         let Some(address) = state.node(newcomer).map(|info| &info.address) else { return };
         for other in state.nodes() {

@@ -9,14 +9,15 @@ use types::{NodeId, PartitionId};
 
 /// The most primaries that one balancing change moves. Each move interrupts its partition for a moment.
 const BALANCE_MOVES_MAX: usize = 32;
-/// The same if some nodes are preferred. They get many more partitions, and their clients should be interrupted only once.
+/// The limit if some nodes are preferred primaries. They get many more partitions, and their clients should be interrupted only once.
 const PREFERRED_MOVES_MAX: usize = 256;
 /// The time between two balancing changes, and from the last failure or return of a node to the next one.
 const BALANCE_PAUSE_MS: u64 = 2_000;
 /// The time between two changes that move replicas. Every change costs every node an fsync, so steps that become ready
 /// meanwhile go together.
 const STEPS_PAUSE_MS: u64 = 100;
-/// P66 (room): so long, no move begins while a node has not told its room, or a new leader doesn't know the sizes.
+/// P66 (room): for up to this long, no move begins while a node has not reported its free space, or while a new leader doesn't know the
+/// sizes of the partitions.
 const DISKS_WAIT_MS: u64 = 2_000;
 /// A stuck primary repeats its report. One that was not repeated for this long is ignored.
 const STUCK_REPORT_VALID_MS: u64 = 5_000;
@@ -55,7 +56,7 @@ impl Leader {
             return Some(change);
         }
         let gone = self.gone(now_ms, state);
-        let avoid = self.without_new_work(now_ms);
+        let avoid = self.avoided_in_rebalancing(now_ms);
         if now_ms.saturating_sub(self.stepped_ms) >= STEPS_PAUSE_MS {
             self.move_queue.awaits_disks = self.awaits_disks(now_ms, state, &alive);
             let (partitions, queue) = (&self.partitions, &mut self.move_queue);
@@ -81,7 +82,7 @@ impl Leader {
             || now_ms < self.began_ms + DISKS_WAIT_MS && self.heartbeats.lack_sizes(partitions)
     }
 
-    /// A registration marks a node alive before its session begins. It must not be judged by its earlier silence meanwhile.
+    /// A registration marks a node alive before its session begins. The node's earlier silence must not count against it meanwhile.
     fn notice_registrations(&mut self, now_ms: u64, alive: &BTreeSet<NodeId>) {
         let was_alive = self.was_alive.get_or_insert_with(|| alive.clone());
         if was_alive != alive {
@@ -103,7 +104,8 @@ impl Leader {
                 && view.configuration(*partition).is_some_and(|current| current.term == stuck.term)
         });
         let answers = |node| self.detector.answers(node, now_ms);
-        // P59 (known cures): the pause protects against guesses. A replica that has the missing entries is none.
+        // P59 (known cures): the backoff only limits failovers that may not help. A replica that has the missing entries is known to
+        // help, so it takes over at once.
         let has_cure = |partition: PartitionId, stuck: &Stuck| {
             stuck.report.holder.is_some_and(|holder| state.is_usable(partition, holder) && answers(holder))
         };

@@ -1,14 +1,23 @@
-//! What the leader can think of a storage node.
+//! The states in which the leader can see a storage node.
 //!
 //! The view only says *alive* or *dead*. The other states exist in the leader's memory, and a node can be in several of them.
 //!
-//! | State | The view says | Cause | Consequence |
-//! | --- | --- | --- | --- |
-//! | gone | dead | dead for longer than `replace-after` | its replicas are rebuilt on other nodes |
-//! | held back | alive | silent, but so many nodes are that the leader may be the one that is cut off | not declared dead without evidence |
-//! | doubtful | alive | held back, or too sick to work | loses its primaries, where another replica can take over |
-//! | avoided | alive | restarts or stalls often, has a nearly full disk, or is too sick to work | leads only if no other replica can |
-//! | without new work | alive | avoided, held back, or its witnesses can't reach it | gets no replicas or primaries from rebalancing |
+//! | State | Cause | Consequence |
+//! | --- | --- | --- |
+//! | gone | dead for at least `replace-after` | its replicas are rebuilt on other nodes |
+//! | held back | silent, with so many others that the leader itself may be cut off | stays alive until there is evidence of its death |
+//! | doubtful | held back, or gravely sick | is replaced as primary wherever a majority without doubtful nodes exists |
+//! | avoided | restarts or stalls often, has a nearly full disk, or is gravely sick | hands its primaries to better replicas |
+//! | avoided in rebalancing | avoided, held back, or most witnesses can't reach it | gets no primaries from balancing |
+//!
+//! - A gone node is dead in the view, and a held-back node is alive. The other states don't depend on the view, but matter only for a
+//!   node that is alive there.
+//! - A *gravely sick* node is disabled or unreachable. It is marked dead, unless one of its partitions lacks a healthy majority.
+//! - A *better* replica is usable, up to date and not avoided. If there is none, an avoided node stays the primary, and can become the
+//!   primary in a failover. In any case it takes over a stuck partition whose missing entries it has.
+//! - When a partition's members change, a node that is avoided in rebalancing is the primary only if every usable, up-to-date member
+//!   is in that state.
+//! - Of all these causes, only death and a nearly full disk keep a node from receiving replicas.
 //!
 //! [`crate::failure_detector`] decides when a silent node is dead, and [`crate::sickness`] when a sick node counts as dead.
 
@@ -36,7 +45,8 @@ impl Leader {
         &self.held_back
     }
 
-    /// The nodes whose disks are nearly full. One that has lost its directory has no room either, but for another reason.
+    /// The nodes whose disks are nearly full. Gravely sick nodes are left out: a node that has lost its directory reports low space
+    /// too, but for another reason.
     pub fn low_space(&self, now_ms: u64) -> BTreeSet<NodeId> {
         &self.heartbeats.low_space() - &self.sicknesses.grave(now_ms)
     }
@@ -53,7 +63,7 @@ impl Leader {
         avoided
     }
 
-    pub(super) fn without_new_work(&self, now_ms: u64) -> BTreeSet<NodeId> {
+    pub(super) fn avoided_in_rebalancing(&self, now_ms: u64) -> BTreeSet<NodeId> {
         self.avoided(now_ms)
             .into_iter()
             .chain(self.held_back.iter().copied())

@@ -28,7 +28,7 @@ impl Leader {
         self.move_queue.groups.numbers()
     }
 
-    /// What has given way in the last plan.
+    /// The goals that the last plan could not reach.
     pub(crate) fn concessions(&self) -> &[Concession] {
         self.move_queue.concessions()
     }
@@ -37,7 +37,7 @@ impl Leader {
         Forecast::new(state, &self.heartbeats, &self.gone(now_ms, state), self.move_queue.groups.clone())
     }
 
-    /// Why the drains that an order begins could not end, if they couldn't. The order has turned `before` into `after`.
+    /// If an order starts a drain that could not finish, returns the reason. `before` and `after` are the states around the order.
     pub fn objection(&self, now_ms: u64, before: &ClusterState, after: &ClusterState) -> Option<String> {
         let drains =
             |state: &ClusterState, node| state.node(node).is_some_and(|it| it.alive && it.duty == Duty::Draining);
@@ -53,7 +53,7 @@ impl Leader {
         self.outlook(now_ms, state).0
     }
 
-    /// The same, and where it leads. `state` may be a copy in which an order was tried out.
+    /// Like [`Leader::moves`], and also the placement that the moves lead to. `state` may be a copy in which an order was tried out.
     pub fn outlook(&self, now_ms: u64, state: &ClusterState) -> (Moves, Outlook) {
         let forecast = self.forecast(now_ms, state);
         let mut moves = rebalance_progress::moves(state, &self.heartbeats, &forecast);
@@ -61,7 +61,7 @@ impl Leader {
         for moving in moves.underway.iter_mut().filter(|moving| moving.filling && moving.blocked.is_none()) {
             moving.blocked = stuck.get(&moving.partition).map(|cause| (*cause).to_owned());
         }
-        let avoid = self.without_new_work(now_ms);
+        let avoid = self.avoided_in_rebalancing(now_ms);
         let balance = plan::balance_primaries(state, &self.heartbeats, &avoid, usize::MAX);
         let handovers = balance.map_or(0, |change| change.placements.len() as u32);
         let moves = Moves {

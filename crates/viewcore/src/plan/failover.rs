@@ -14,7 +14,7 @@ pub struct Findings {
     pub dead: BTreeSet<NodeId>,
     pub alive: BTreeSet<NodeId>,
     /// Nodes that stay alive although they don't seem to work: too many are silent at once, or a partition needs a sick one.
-    /// P59 (known cures): the partitions that have a majority without them need not wait.
+    /// P59 (known cures): a partition that has a majority without these nodes gets another primary at once.
     pub doubtful: BTreeSet<NodeId>,
 }
 

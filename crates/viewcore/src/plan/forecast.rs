@@ -1,4 +1,4 @@
-//! Turns the replicated state into the planner's [`Problem`], and tells where its plan leads.
+//! Turns the replicated state into the planner's [`Problem`], and predicts the result of all planned moves.
 
 use super::layout::{self, Concession, Groups, Life, Problem, Site, Step};
 use crate::cluster_state::ClusterState;
@@ -30,10 +30,11 @@ impl PlannedMove {
 pub struct Forecast {
     /// In the order in which they will begin. A partition may have several.
     pub moves: Vec<PlannedMove>,
-    /// What gives way in the end.
+    /// The goals that are still not reached after all moves.
     pub concessions: Vec<Concession>,
-    /// P64 (zones): nodes that are gone don't count.
+    /// P64 (zones): whether the nodes are in enough zones for any one zone to fail. Nodes that leave or are gone don't count.
     pub zones_suffice: bool,
+    /// How the replicas are spread now, and after all moves.
     pub now: Spread,
     pub then: Spread,
 }
@@ -79,7 +80,7 @@ pub(super) fn sites(state: &ClusterState, heartbeats: &Heartbeats, gone: &BTreeS
     state.nodes().map(site).collect()
 }
 
-/// P66 (room): what each node that has said so can store besides the replicas that are on their way to it.
+/// P66 (room): each node's reported free space, less the replicas that are being copied to it.
 pub(super) fn room_bytes(state: &ClusterState, heartbeats: &Heartbeats) -> BTreeMap<NodeId, u64> {
     let reported = state.nodes().filter_map(|info| Some((info.id, heartbeats.room_bytes(info.id)?)));
     let mut room_bytes = BTreeMap::from_iter(reported);

@@ -8,7 +8,7 @@
 //!
 //! [`layout`] decides which node holds which replica, by means of [`placement`] and [`weighted_shares`]. The [`MoveQueue`] keeps
 //! its next moves, and a [`Forecast`] shows all of them to operators.
-//! [`PartitionIndex`] finds the few partitions that need a look.
+//! [`PartitionIndex`] finds the few partitions that may need a change.
 //!
 //! Every planner returns `None` if nothing has to change.
 

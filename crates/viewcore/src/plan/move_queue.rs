@@ -10,7 +10,7 @@ use std::sync::Arc;
 use types::placement::GroupSize;
 use types::{NodeId, View};
 
-/// P66 (room): free space and sizes change all the time. A plan follows them after this time.
+/// P66 (room): free space and sizes change all the time. So the plan is made again after this time.
 const PLAN_VALID_MS: u64 = 10_000;
 
 #[derive(Clone, Debug, Default)]
@@ -18,10 +18,10 @@ pub struct MoveQueue {
     /// The inputs of the plan. When they change, it is made again.
     inputs: Option<Inputs>,
     renewed_ms: u64,
-    /// P66 (room): the leader is about to hear how full the disks are. No move begins until then.
+    /// P66 (room): the leader still waits for reports of free space or sizes. No move begins meanwhile.
     pub(crate) awaits_disks: bool,
     pub(super) queue: VecDeque<Queued>,
-    /// The view for which planning found nothing to move. The plan depends on which nodes are members, not on who leads.
+    /// The view for which planning found nothing to move. The plan depends on which nodes are members, not on which member is the primary.
     nothing_to_move_in: Option<Arc<View>>,
     pub(crate) groups: Groups,
     concessions: Vec<Concession>,
@@ -30,15 +30,15 @@ pub struct MoveQueue {
 #[derive(Clone, Debug)]
 pub(super) struct Queued {
     pub(super) planned: PlannedMove,
-    /// Those that the partition had when the move was planned. If they have changed since, the move is dropped.
+    /// The members that the partition had when the move was planned. If they have changed since, the move is dropped.
     pub(super) members: Vec<NodeId>,
-    /// The move is also dropped unless it leaves the new node more room than this.
+    /// The move is also dropped unless it leaves the new node more free space than this.
     pub(super) headroom_bytes: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Inputs {
-    /// Only whether they have any room counts.
+    /// The nodes. Their free space is reduced to whether they have any.
     sites: Vec<Site>,
     replication: u8,
     group_size: GroupSize,
@@ -53,19 +53,19 @@ impl MoveQueue {
         self.queue.iter().map(|queued| queued.planned)
     }
 
-    /// What has given way in the last plan.
+    /// The goals that the last plan could not reach.
     pub fn concessions(&self) -> &[Concession] {
         &self.concessions
     }
 
-    /// Has the plan made again if it is old.
+    /// Marks the plan as outdated once it is [`PLAN_VALID_MS`] old, so that the next refill plans again.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         if now_ms >= self.renewed_ms + PLAN_VALID_MS {
             (self.inputs, self.renewed_ms) = (None, now_ms);
         }
     }
 
-    /// Plans again if the inputs have changed, or if the last plan is used up. `view` is the state's.
+    /// Plans again if the inputs have changed, or if the last plan is used up. `view` is the view of `state`.
     pub(super) fn refill(
         &mut self,
         state: &ClusterState,

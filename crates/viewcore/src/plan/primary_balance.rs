@@ -49,7 +49,7 @@ pub fn balance_primaries(
         }
         candidates.push(places);
     }
-    // Not asked in a balanced cluster: it takes longer than everything else.
+    // This check costs more than all the rest, so it is a closure that a balanced cluster never calls.
     let stays = |partition: usize| {
         let (id, configuration) = (PartitionId(partition as u32), &view.configurations[partition]);
         let primary = ids[start[partition]];

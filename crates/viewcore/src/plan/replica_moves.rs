@@ -23,8 +23,9 @@ const STEPS_MAX: usize = 256;
 /// The next steps of all moves, in one change. It also deletes nodes from the view that are gone for good and hold
 /// nothing.
 ///
-/// `gone` are nodes that have been dead for so long that their replicas are rebuilt on other nodes. Nodes in `avoid` become
-/// primaries only if no other replica can. `index` describes the state's view.
+/// `gone` are nodes that have been dead for so long that their replicas are rebuilt on other nodes. When the members change, a node in
+/// `avoid` becomes or stays the primary only if no member outside `avoid` is usable and up to date. `avoid` doesn't affect which nodes
+/// receive replicas. `index` describes the state's view.
 pub fn next_steps(
     state: &ClusterState,
     index: &PartitionIndex,
@@ -105,7 +106,8 @@ impl Planner<'_> {
         self.set_members(partition, configuration, &members)
     }
 
-    /// P64 (zones): a move that was right when it began may not be any more, for example because a zone has returned.
+    /// P64 (zones): whether the move would put too many replicas into one zone. A move that was right when it began may have become
+    /// wrong, for example because a zone has returned.
     fn would_expose(&self, partition: PartitionId, configuration: &Configuration, underway: &MoveUnderway) -> bool {
         let zone = |node: NodeId| self.view.nodes.get(&node).map(|info| &info.zone);
         let replication = usize::from(self.view.replication);

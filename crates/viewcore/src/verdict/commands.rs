@@ -35,7 +35,8 @@ pub(super) fn restart_viewleader(facts: &Facts, viewleader: &Viewleader) -> Opti
     }
 }
 
-/// `known` is what the viewleaders know of a server, and `flags` what it was started with. The flags win.
+/// Builds the command line of a server. `known` are the settings that the viewleaders know, and `flags` those that the server was
+/// started with. The flags take precedence.
 fn command(program: &str, data_dir: &str, known: [(&str, &String); 3], flags: &[String]) -> String {
     let is_given = |name: &str| flags.iter().any(|flag| flag.starts_with(&format!("--{name}=")));
     let known = known.into_iter().filter(|(name, value)| !value.is_empty() && !is_given(name));
@@ -99,7 +100,7 @@ fn host_of(address: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// As one word of a shell. Addresses, zones and directories come from other machines, and must not become commands.
+/// Quotes the text as one word for a shell. Addresses, zones and directories come from other machines, and must not become commands.
 fn quoted(word: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@%+=".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {

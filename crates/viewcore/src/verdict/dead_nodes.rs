@@ -15,7 +15,7 @@ pub(super) fn node_dead(facts: &Facts) -> Option<Verdict> {
     let users = what_users_notice(facts);
     let held = facts.concessions.iter().find(|trouble| trouble.severity > Severity::Notice);
     let is_being_replaced = first.is_replaced && facts.has_spare_nodes() && !facts.is_paused && held.is_none();
-    // Nodes that stay in the cluster would still be missed by their zone.
+    // If the zones don't suffice without a dead node that stays in the cluster, rebuilding its replicas is not enough.
     if is_being_replaced && (first.duty.leaves() || zones_suffice_without_dead(facts)) {
         let complete = number(facts.partitions.all - facts.partitions.incomplete);
         let (all, replicas) = (partitions(facts.partitions.all), facts.replication);
@@ -25,7 +25,7 @@ pub(super) fn node_dead(facts: &Facts) -> Option<Verdict> {
     }
     let sentence = format!("{}{names} {are} dead. Nothing is lost.", zone_is_down(facts, first));
     let verdict = said(Level::Care, sentence, format!("{users} {}", next_failure(facts)));
-    // It would be refused if it started again.
+    // A removed node would be refused if it started again.
     if first.duty == Duty::Removed {
         let verdict = match facts.is_paused {
             true => verdict.advise("Moving data is paused. To continue:", "dhtctl rebalance resume"),
@@ -68,7 +68,7 @@ pub(super) fn node_dead(facts: &Facts) -> Option<Verdict> {
     })
 }
 
-/// P64 (zones): also true if they don't suffice with the dead nodes either.
+/// P64 (zones): whether the living, active nodes are in enough zones. It is also true if the zones don't suffice even with the dead nodes.
 fn zones_suffice_without_dead(facts: &Facts) -> bool {
     let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
     for node in facts.nodes.iter().filter(|node| node.alive && node.duty == Duty::Active) {

@@ -25,7 +25,7 @@ pub struct Facts {
     /// The number of nodes that can fail, whichever they are, before some partition loses its majority.
     pub tolerates: u32,
     pub zones: ZoneSafety,
-    /// What the last plan could not reach, each as a whole line.
+    /// The goals that the last plan could not reach, each as a whole line.
     pub concessions: Vec<Trouble>,
     /// Whether an operator has paused all moves of data.
     pub is_paused: bool,
@@ -46,9 +46,9 @@ pub struct Facts {
 pub struct ZoneSafety {
     /// Whether the nodes, dead ones included, are in enough zones for any one to fail.
     pub suffice: bool,
-    /// The partitions that would lose their majority with one zone even if all nodes worked.
+    /// The partitions that would lose their majority with the loss of one zone even if all nodes worked.
     pub exposed: usize,
-    /// Those of them that have too few replicas, and too many.
+    /// How many of the exposed partitions have too few replicas, and how many have too many.
     pub short: usize,
     pub surplus: usize,
     /// What may fail now, as far as the storage nodes go.
@@ -76,7 +76,7 @@ pub struct Viewleader {
     pub is_reachable: bool,
     /// It answers, but has no vote yet.
     pub is_joining: bool,
-    /// Why it doesn't work although it answers, in its own words.
+    /// The reason that it reports for not working, although it answers.
     pub disabled: Option<String>,
     /// A server of another cluster answers at its address.
     pub has_foreign_server: bool,
@@ -112,10 +112,10 @@ pub struct Node {
     /// Whether its replicas are being rebuilt on other nodes.
     pub is_replaced: bool,
     pub low_space: bool,
-    /// P66 (room): its disk is too small for its share. With this weight it would not be, if there is such a weight.
+    /// P66 (room): its disk is too small for its share. `fitting_weight` is a weight with which the share would fit, if there is one.
     pub is_too_small: bool,
     pub fitting_weight: Option<u32>,
-    /// P65 (groups): `None` unless there are several.
+    /// P65 (groups): the number of its group; `None` unless there are several groups.
     pub group: Option<u32>,
     /// It should lead all partitions that it stores.
     pub is_preferred: bool,
@@ -150,7 +150,7 @@ pub struct Partitions {
 }
 
 impl Facts {
-    /// Without the sick nodes that only count as dead.
+    /// The dead nodes, without the sick nodes that only count as dead.
     pub(super) fn dead(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| !node.alive && !node.sickness.as_ref().is_some_and(Sickness::puts_out))
     }
@@ -164,7 +164,7 @@ impl Facts {
         self.troubles.iter().find(|trouble| trouble.severity >= least).map(|trouble| trouble.what.as_str())
     }
 
-    /// Whether the leader has not heard enough to judge the cluster.
+    /// Whether the leader still lacks reports that it needs to judge the cluster.
     pub fn awaits_reports(&self) -> bool {
         self.partitions.unreported > 0 || self.nodes.iter().any(|node| node.alive && !node.has_reported)
     }

@@ -1,4 +1,4 @@
-//! Is everything all right? One sentence about the cluster, what it means for users, and the command to type.
+//! The verdict: one sentence about the cluster, what it means for users, and the command to type.
 //!
 //! `dhtctl status` and the web console show the same verdict. Everything is all right only if [`whole`] finds all [`Facts`] good.
 //! Otherwise the first of the [`CASES`] that applies says what is wrong.
@@ -65,9 +65,9 @@ pub fn verdict(facts: &Facts) -> Verdict {
     CASES.iter().find_map(|case| case(facts)).unwrap_or_else(|| whole::unsettled(facts))
 }
 
-/// P56 (all right): alarms for what the verdict says only while nothing is worse, and notices about the placement.
+/// P56 (all right): alarms for the problems that the verdict names only if nothing is worse, and notices about the placement.
 pub fn alarms(facts: &Facts) -> Vec<Trouble> {
-    // A member that answers has an alarm in its own words.
+    // A member that answers has its own alarm, with the reason that it reports.
     let silent = facts.missing_viewleaders().filter(|member| sick_servers::why_missing(member).is_none());
     let missing = silent.map(|Viewleader { id, address, .. }| match facts.is_new {
         true => format!("viewleader {id} ({address}) is missing: start it with the same --peers"),
@@ -149,7 +149,8 @@ fn no_room(facts: &Facts) -> Option<Verdict> {
     Some(make_room(facts, said(Level::Bad, what, meaning), first, " there"))
 }
 
-/// A new node relieves a full one only in its own zone, and only by a part of its share. A weight does so anywhere.
+/// Adds the advice for a nearly full disk. A new node relieves the full node only if it is in the same zone, and only by a part of its
+/// share. A lower weight helps in any zone.
 fn make_room(facts: &Facts, verdict: Verdict, full: &Node, place: &str) -> Verdict {
     if let Some(weight) = full.fitting_weight {
         let advice = format!("Free some space{place}, or move data off {}:", full.id);

@@ -3,11 +3,11 @@
 use super::facts::{Facts, Node};
 use crate::words::list;
 
-/// How bad it is.
+/// The severity of a verdict.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Level {
     Fine,
-    /// Users notice nothing yet, but somebody should do something, or know about it.
+    /// Users notice nothing yet, but an operator should act, or at least know about it.
     Care,
     /// Users notice it.
     Bad,
@@ -16,7 +16,7 @@ pub enum Level {
 impl Level {
     pub const ALL: [Level; 3] = [Level::Fine, Level::Care, Level::Bad];
 
-    /// In JSON and in metrics.
+    /// The level's name in JSON and in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Level::Fine => "fine",
@@ -40,6 +40,7 @@ pub struct Verdict {
     pub afterwards: String,
 }
 
+/// A verdict without advice. [`Verdict::advise`] and [`Verdict::then`] add the rest.
 pub(super) fn said(level: Level, sentence: impl Into<String>, meaning: impl Into<String>) -> Verdict {
     let (sentence, meaning) = (sentence.into(), meaning.into());
     Verdict { level, sentence, meaning, advice: String::new(), command: String::new(), afterwards: String::new() }
@@ -58,7 +59,7 @@ impl Verdict {
 /// The most nodes that a sentence names.
 const NAMED_MAX: usize = 4;
 
-/// `n1, n2 and n3`, and whether they are one or several.
+/// `n1, n2 and n3`, and the matching verb: `is` or `are`.
 pub(super) fn named<'a>(nodes: impl Iterator<Item = &'a Node>) -> (String, &'static str) {
     let names: Vec<String> = nodes.map(|node| node.id.to_string()).collect();
     (list(&names, NAMED_MAX, "nodes"), if names.len() == 1 { "is" } else { "are" })

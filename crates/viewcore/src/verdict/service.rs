@@ -13,7 +13,7 @@ pub(super) fn majority_lost(facts: &Facts) -> Option<Verdict> {
     let whose = if without_majority == all { "No key" } else { "Some keys" };
     let can = if without_majority == all { "can" } else { "can't" };
     let sentence = format!("{whose} {can} be read or written.");
-    // The one that died last has the newest data, and all the others need it.
+    // The node that died last has the newest data, and all the other nodes need it.
     let Some(last) = facts.dead().min_by_key(|node| node.dead_for_ms.unwrap_or(u64::MAX)) else {
         let meaning = format!("{} lost most of their replicas to damage.", partitions(without_majority));
         return Some(said(Level::Bad, sentence, meaning).advise("See which, and what can be saved:", "dhtctl recover"));

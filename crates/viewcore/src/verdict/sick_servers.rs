@@ -66,7 +66,7 @@ pub(super) fn viewleader_sick(facts: &Facts) -> Option<Verdict> {
     Some(verdict.advise(format!("{repair}. If it won't come back:"), format!("dhtctl leaders remove {}", first.id)))
 }
 
-/// `None` if the member is simply silent.
+/// Why a viewleader counts as missing although its address answers; `None` if it is simply silent.
 pub(super) fn why_missing(member: &Viewleader) -> Option<String> {
     match &member.disabled {
         _ if member.has_foreign_server => Some(format!("A server of another cluster answers at {}.", member.address)),

@@ -11,25 +11,25 @@ use crate::zones::Zones;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Configuration, NodeId, NodeInfo, PartitionId};
 
-/// How the storage nodes and their partitions are.
+/// The condition of the storage nodes and their partitions.
 #[derive(Clone, Debug)]
 pub struct Survey {
     /// Replicas on nodes that don't work count as dead.
     pub health: PartitionHealth,
     /// Partitions that have a majority, but have not been served for some time.
     pub overdue: Vec<PartitionId>,
-    /// Its nodes are in the order of the state's. The caller adds the viewleaders, the restore, the troubles, and how the
+    /// The nodes are in the same order as in the state. The caller adds the viewleaders, the restore, the troubles, and how the
     /// nodes were started.
     pub facts: Facts,
 }
 
 impl Survey {
-    /// As a member that does not lead sees the cluster. Much is unknown then.
+    /// The cluster as a member that does not lead sees it. Such a member has no heartbeats, so much is unknown.
     pub fn without_leader(state: &ClusterState) -> Survey {
         Survey::of_state(state, state, &Heartbeats::default())
     }
 
-    /// As the leader sees the cluster.
+    /// The cluster as the leader sees it.
     pub fn new(state: &ClusterState, leader: &Leader, now_ms: u64) -> Survey {
         let heartbeats = leader.heartbeats();
         let working = state.without(leader.sicknesses().grave(now_ms));
@@ -130,7 +130,7 @@ impl Survey {
     }
 }
 
-/// P64 (zones).
+/// P64 (zones): finds what may fail now, and counts the partitions that depend on one zone.
 fn zone_safety(state: &ClusterState, heartbeats: &Heartbeats, nodes: &[Node]) -> ZoneSafety {
     let zones = Zones::of(state);
     let works = |node: &&Node| node.has_reported && !node.is_silent && node.sickness.is_none() && !node.low_space;

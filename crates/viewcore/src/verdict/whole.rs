@@ -1,11 +1,11 @@
-//! P56 (all right): what must be known to be good before the verdict says so.
+//! P56 (all right): the conditions for the verdict "Everything is all right", and the cases that fall just short of it.
 
 use super::facts::{Facts, Node, Partitions, Viewleader};
 use super::sentence::{Level, Verdict, named, next_failure, said, what_users_notice};
 use crate::words::partitions;
 use types::health::Severity;
 
-/// Each fact is named here, so a new one doesn't compile until somebody has decided whether it matters.
+/// Each fact is named here, so a new fact doesn't compile until its author has decided whether it matters.
 pub(super) fn is_all_right(facts: &Facts) -> bool {
     let Facts {
         viewleaders,
@@ -20,7 +20,7 @@ pub(super) fn is_all_right(facts: &Facts) -> bool {
         partitions,
         tolerates: _,
         zones,
-        // They are among the troubles.
+        // Concessions are also among the troubles.
         concessions: _,
         is_paused,
         replace_after_ms: _,
@@ -79,7 +79,7 @@ pub(super) fn viewleader_joining(facts: &Facts) -> Option<Verdict> {
     Some(verdict.advise("Stop no other viewleader meanwhile. If it takes more than a minute, read its log.", ""))
 }
 
-/// Also for whatever no other case explains.
+/// The verdict while partitions settle, and the fallback if no other case applies.
 pub(super) fn unsettled(facts: &Facts) -> Verdict {
     let meaning = match facts.partitions.unsettled {
         0 => "Not every server is known to work.".to_owned(),

@@ -1,4 +1,4 @@
-//! P64 (zones): what may fail, and why a zone may not although the nodes are in enough of them.
+//! P64 (zones): finds what may fail, and explains why no zone may fail although the nodes are in enough zones.
 
 use super::facts::{Facts, Node};
 use super::sentence::{Level, Verdict, named, said, what_users_notice};
@@ -10,7 +10,7 @@ use types::Duty;
 use types::health::{Severity, Trouble};
 use types::placement::MayFail;
 
-/// What may fail now. A zone takes its viewleaders with it.
+/// What may fail now. The loss of a zone includes the viewleaders in it.
 pub fn may_fail(facts: &Facts) -> MayFail {
     match facts.zones.may_fail {
         _ if !facts.has_leader || facts.halted => MayFail::Nothing,
@@ -19,7 +19,8 @@ pub fn may_fail(facts: &Facts) -> MayFail {
     }
 }
 
-/// A zone without which the viewleaders may have no majority. One without a zone may be in any, and the result is then empty.
+/// A zone without which the viewleaders may have no majority. A viewleader with an unknown zone may be in any zone; if there is such a
+/// viewleader, the returned name is empty.
 fn needed_zone(facts: &Facts) -> Option<&str> {
     let voters = || facts.viewleaders.iter().filter(|viewleader| !viewleader.is_joining);
     let zones = || voters().filter(|viewleader| viewleader.is_reachable).map(|viewleader| viewleader.zone.as_str());
@@ -28,7 +29,7 @@ fn needed_zone(facts: &Facts) -> Option<&str> {
     zones().find(is_needed).map(|zone| if zones().any(str::is_empty) { "" } else { zone })
 }
 
-/// The exceptions to the promise, and the viewleaders' limit.
+/// A warning for partitions that would stop if one zone failed, and a notice if only the viewleaders may not survive that.
 pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
     let exposed = Some(facts.zones.exposed).filter(|exposed| facts.zones.suffice && *exposed > 0).map(|exposed| {
         Severity::Warning.because(format!(
@@ -76,6 +77,7 @@ pub(super) fn zone_exposed(facts: &Facts) -> Option<Verdict> {
     })
 }
 
+/// Why some partitions would stop if one zone failed.
 enum Cause<'a> {
     /// This zone takes no replicas, and the others are too few.
     Closed(&'a str),

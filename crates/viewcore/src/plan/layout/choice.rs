@@ -14,7 +14,7 @@ pub struct Step {
     pub joins: Option<usize>,
     /// The place of the node that gives its replica up, once the new one is filled.
     pub leaves: Option<usize>,
-    /// P66 (room): the step may only begin if it leaves the new node more room than this.
+    /// P66 (room): the step may only begin if it leaves the new node more free space than this.
     pub headroom_bytes: u64,
 }
 
@@ -22,14 +22,14 @@ pub struct Step {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Held {
     pub(super) place: usize,
-    /// Otherwise only the zones are in the way.
+    /// Whether a lack of free space is the obstacle. Otherwise only the zones are.
     pub(super) lacks_room: bool,
 }
 
 /// Why a partition takes a step, from the most urgent reason on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Need {
-    /// It has only so many replicas.
+    /// The partition has too few replicas: only this many.
     Replica(usize),
     /// A replica is on a dead node that won't be waited for.
     Repair,
@@ -71,11 +71,13 @@ pub(super) fn choose(
 struct Chooser<'a> {
     problem: &'a Problem,
     division: &'a Division,
-    /// As they are after the steps so far.
+    /// The disks as they will be after the steps chosen so far.
     disks: Disks,
-    /// The most replicas of a partition in one zone: as P64 (zones) promises if the zones suffice, and at best.
+    /// The most replicas of a partition in one zone that P64 (zones) allows; `None` if there are too few zones for that promise.
     promised: Option<usize>,
+    /// The lowest limit of replicas per zone with which a partition can be placed.
     per_zone: usize,
+    /// Whether a step that the partition doesn't need must be an improvement by itself.
     demands_gain: bool,
     held: Vec<Held>,
 }
@@ -87,7 +89,7 @@ impl Chooser<'_> {
             (suggested.is_some() || !needs.is_empty()).then_some((partition, needs))
         };
         let mut partitions: Vec<_> = suggested.iter().enumerate().filter_map(with_needs).collect();
-        // The urgent ones get the room first.
+        // Urgent partitions get the free space first.
         partitions.sort_by_key(|(_, needs)| (needs.is_empty(), needs.first().map(|(need, _)| *need)));
         let step = |(partition, needs): (usize, Vec<_>)| self.step(partition, &needs, suggested[partition]);
         (partitions.into_iter().filter_map(step).collect(), self.held)
@@ -116,7 +118,7 @@ impl Chooser<'_> {
             }
         };
         let mut needs = Vec::from_iter(members.iter().filter_map(|place| Some((need(*place)?, Some(*place)))));
-        // A replica that has to go anyway cures its zone first.
+        // If a zone has too many replicas, a replica that has to leave anyway goes first.
         let crowds = |place: &usize| self.promised.is_some_and(|most| self.in_zone_of(partition, *place, None) > most);
         let leaving = members.iter().filter(|place| need(**place) == Some(Need::Departure));
         needs.extend(leaving.filter(|place| crowds(place)).map(|place| (Need::Zones, Some(*place))));
@@ -160,7 +162,8 @@ impl Chooser<'_> {
         self.in_zone_of(partition, joins, leaves) < most || leaves.is_some_and(|leaves| zone(leaves) == zone(joins))
     }
 
-    /// P64 (zones).
+    /// P64 (zones): whether the limit of replicas per zone allows the step. It doesn't apply to a missing replica, or to the
+    /// replacement of a replica whose node is gone.
     fn keeps_promise(&self, partition: usize, need: Need, joins: usize, leaves: Option<usize>) -> bool {
         let Some(most) = self.promised else { return true };
         match need {
@@ -186,10 +189,10 @@ impl Chooser<'_> {
         })
     }
 
-    /// For a step that only serves groups and shares, or removes a surplus replica.
+    /// Whether an optional step may be taken: one that only serves groups and shares, or removes a surplus replica.
     fn is_harmless(&self, partition: usize, step: &PlacementStep) -> bool {
         let Some(joins) = step.joins else { return true };
-        // The dead node's replica may have to take that very place.
+        // If a member is dead, its replica may have to be rebuilt on the very node that this step would use.
         let are_all_alive =
             self.problem.members[partition].iter().all(|it| self.problem.sites[*it].life == Life::Alive);
         are_all_alive
@@ -198,7 +201,7 @@ impl Chooser<'_> {
             && (!self.demands_gain || step.leaves.is_none_or(|leaves| self.is_gain(partition, joins, leaves)))
     }
 
-    /// Whether the step brings a replica home, thins out a zone, or makes the loads more even.
+    /// Whether the step moves a replica towards its partition's group, relieves a crowded zone, or makes the loads more even.
     fn is_gain(&self, partition: usize, joins: usize, leaves: usize) -> bool {
         let load = |place: usize, more: f64| (f64::from(self.disks.held(place)) + more) / self.division.shares[place];
         let (here, there) = (self.in_zone_of(partition, leaves, None), self.in_zone_of(partition, joins, None));
@@ -208,7 +211,7 @@ impl Chooser<'_> {
     }
 
     fn note_held(&mut self, partition: usize, needs: &[(Need, Option<usize>)]) {
-        // That there are too few nodes at all is said elsewhere.
+        // Too few nodes in the whole cluster are reported elsewhere.
         if self.candidates(partition).next().is_none() {
             return;
         }

@@ -1,4 +1,4 @@
-//! Finds what a plan can't reach, so that operators are told.
+//! Finds the *concessions*: the goals that a plan can't reach. They are reported to operators.
 
 use super::choice::{Held, Step};
 use super::disks::Disks;
@@ -8,16 +8,17 @@ use super::problem::{Life, Problem};
 use std::collections::BTreeMap;
 use types::NodeId;
 
-/// A weight that fits fills this part of the node's capacity.
+/// The weight that is suggested for a small disk fills this part of the node's capacity.
 const FITTING_PART: f64 = 0.95;
-/// A share that exceeds the weighted one by this factor is worth a word.
+/// A share that exceeds the weighted one by this factor is reported.
 const UNEVEN_FROM: f64 = 1.25;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Concession {
     /// Replicas stay on a node that should give them up.
     Held { node: NodeId, replicas: usize, obstacle: Obstacle },
-    /// P66 (room): the node's share is more than `fits`. With `weight` it would not be, if there is such a weight.
+    /// P66 (room): the node's `share` of replicas is more than the number that `fits` on its disk. `weight` is a weight with which the
+    /// share would fit, if there is one.
     TooSmall { node: NodeId, fits: u32, share: u32, weight: Option<u32> },
     /// P65 (groups): the zones allow no smaller groups.
     LargeGroup { nodes: usize },
@@ -29,9 +30,9 @@ pub enum Concession {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Obstacle {
-    /// P64 (zones): the nodes that could take them without exposing their partitions are dead or cordoned.
+    /// P64 (zones): the nodes that could take the replicas without exposing their partitions are dead or cordoned.
     Zones,
-    /// P66 (room).
+    /// P66 (room): the nodes that could take the replicas lack free space.
     Room,
 }
 
@@ -49,7 +50,7 @@ pub(super) fn find(
     }
     let held = counts.into_iter().map(|((node, obstacle), replicas)| Concession::Held { node, replicas, obstacle });
     let mut found = Vec::from_iter(held.chain(too_small(problem, disks)).chain(large_group(problem, division)));
-    // Until then, these are only not reached yet.
+    // While steps remain or a node is dead, these goals may still be reached.
     if steps.is_empty() && problem.sites.iter().all(|site| site.life == Life::Alive) {
         found.extend(strays(problem, division).into_iter().chain(uneven(problem, division, disks)));
     }

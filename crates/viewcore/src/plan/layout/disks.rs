@@ -5,18 +5,18 @@ use super::problem::Problem;
 /// This part of a node's space stays free for growth, unless a partition can't do without it.
 const HEADROOM_DIVISOR: u64 = 5;
 
-/// Indexed by place.
+/// The disks of all nodes, indexed by place.
 #[derive(Clone, Debug)]
 pub(super) struct Disks {
     disks: Vec<Disk>,
-    /// Of a replica; at least 1.
+    /// The average size of a replica; at least 1.
     average_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Disk {
     held: u32,
-    /// Its replicas, its room, and what it can reuse.
+    /// The node's whole space: that of its replicas, its free space, and the space of deleted data.
     space_bytes: u64,
     room_bytes: Option<u64>,
     headroom_bytes: u64,
@@ -51,7 +51,7 @@ impl Disks {
         Disks { disks, average_bytes: total_bytes.div_ceil(problem.bytes.len().max(1) as u64).max(1) }
     }
 
-    /// The number of its replicas.
+    /// The number of the node's replicas.
     pub(super) fn held(&self, place: usize) -> u32 {
         self.disks[place].held
     }
@@ -66,7 +66,7 @@ impl Disks {
         room_bytes.map_or(u32::MAX, |_| self.replicas(space_bytes - headroom_bytes))
     }
 
-    /// The most replicas that a plan gives it. It is never fewer than it holds: free space changes all the time, and replicas
+    /// The most replicas that a plan gives the node. That is never fewer than the node holds: free space changes all the time, and replicas
     /// must not move back and forth with it.
     pub(super) fn limit(&self, place: usize) -> u32 {
         self.capacity(place).max(self.held(place))
@@ -85,7 +85,7 @@ impl Disks {
         }
     }
 
-    /// The node that a replica leaves gets no room for now: it deletes its data last.
+    /// Accounts for a planned step. The node that the replica leaves gains no free space yet, because it deletes its data last.
     pub(super) fn note_move(&mut self, bytes: u64, joins: Option<usize>, leaves: Option<usize>) {
         if let Some(disk) = joins.map(|place| &mut self.disks[place]) {
             disk.held += 1;

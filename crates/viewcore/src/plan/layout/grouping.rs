@@ -15,13 +15,13 @@ use crate::zones;
 
 /// No node should hold more than this many times its share, plus one replica.
 pub(super) const OVERLOAD_MAX: f64 = 1.2;
-/// From this many replicas on, that also holds for a share that is rounded down.
+/// From a share of this many replicas on, [`OVERLOAD_MAX`] applies to the share rounded down.
 const ROUNDED_FROM: f64 = 5.0;
 /// Once nodes have to change groups, they go on until the overload is this low.
 const OVERLOAD_GOAL: f64 = 1.08;
-/// A node changes its group only if that uses this much more of an average node.
+/// A node changes its group only if that reduces the waste by more than this part of an average node's share.
 const GAIN_MIN: f64 = 0.05;
-/// Bounds the time of the search: how many nodes it may look at.
+/// Bounds the time of the search: how many nodes it may examine.
 const EFFORT_MAX: usize = 4_000_000;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -57,7 +57,7 @@ pub(super) fn regroup(
 ) -> Vec<Vec<usize>> {
     let mut unsplit = Grouping::continuing(members, shape, before);
     let mut split = unsplit.clone();
-    // Rounding is no reason for large groups either, so this counts no partitions.
+    // Rounding must not justify large groups either, so this check sets the number of partitions to 0.
     let zones_allow_it = || {
         let mut equal = Grouping::continuing(if_equal, Shape { partitions: 0, ..shape }, Vec::new());
         equal.make_small() && equal.largest() <= shape.most()
@@ -101,7 +101,7 @@ struct Measure {
 fn measure(shape: Shape, mut group: Vec<Member>) -> Measure {
     group.sort_unstable_by_key(|member| member.zone);
     let (replicas, per_zone) = (shape.replicas as f64, shape.per_zone as f64);
-    // With so many partitions, the group has room for `slope * partitions + rest` replicas.
+    // With this many partitions, the group can hold `slope * partitions + rest` replicas.
     let room = |partitions: f64| {
         let of_zone = |zone: &[Member]| {
             let limited = zone.iter().filter(|member| member.share >= partitions).count() as f64;
@@ -112,7 +112,7 @@ fn measure(shape: Shape, mut group: Vec<Member>) -> Measure {
     };
     let shares: f64 = group.iter().map(|member| member.share).sum();
     let (mut capacity, mut first_lack) = (shares / replicas, None);
-    // Newton's method. The room is concave and linear in pieces, so it ends at the exact result.
+    // Newton's method. `room` is concave and piecewise linear, so the loop ends at the exact result.
     loop {
         let (slope, rest) = room(capacity);
         let lack = (replicas - slope) * capacity - rest;
@@ -136,7 +136,7 @@ struct Grouping<'a> {
     effort: usize,
 }
 
-/// One member leaves a group for another one, one comes from there, or both.
+/// A group gives a member to the group `other`, takes a member from it, or both.
 #[derive(Clone, Copy, Debug)]
 struct Trade {
     other: usize,
@@ -225,7 +225,7 @@ impl<'a> Grouping<'a> {
         self.even_out(self.shape.most())
     }
 
-    /// Parts of equal size, among which each zone is divided evenly. Neighbours in `group` stay together.
+    /// Splits a group into `count` parts of equal size, among which each zone is divided evenly. Neighbours in `group` stay together.
     fn deal(&self, group: &[usize], count: usize) -> Vec<Vec<usize>> {
         let zone = |index: &usize| self.members[*index].zone;
         let mut by_zone = group.to_vec();
@@ -263,7 +263,7 @@ impl<'a> Grouping<'a> {
         wastes.filter(|(_, waste)| *waste > self.gain_min).max_by(|a, b| a.1.total_cmp(&b.1)).map(|(group, _)| group)
     }
 
-    /// Lets the most wasteful groups trade nodes with others, until that `is_enough` or gains nothing.
+    /// Lets the most wasteful groups trade nodes with others, until `is_enough` holds or no trade gains anything.
     fn trade(&mut self, most: usize, is_enough: impl Fn(&Self) -> bool) {
         let mut is_hopeless = vec![false; self.groups.len()];
         while self.effort < EFFORT_MAX

@@ -1,4 +1,4 @@
-//! P65 (groups): what the leader remembers of them, and how they divide the partitions.
+//! P65 (groups): the groups that the leader remembers, and how they divide the partitions.
 //!
 //! Groups are not in the replicated state. The leader passes them on in its [notes](crate::notes). Without notes, the nodes
 //! that are linked by partitions are taken for a group.
@@ -10,7 +10,7 @@ use super::problem::{Problem, Site};
 use std::collections::BTreeMap;
 use types::{Duty, NodeId};
 
-/// Shares that free space has changed by less than this part change no group, and no group's number of partitions.
+/// A change of free space that alters the shares by less than this part changes neither the groups nor their numbers of partitions.
 const SHARE_TOLERANCE: f64 = 0.05;
 /// A cordoned node keeps its share unless it holds far less. So a cordon by itself moves nothing.
 const CORDONED_SLACK: f64 = 1.5;
@@ -22,7 +22,7 @@ const WEIGHT_PER_REPLICA: f64 = 1_000.0;
 pub struct Groups {
     /// Nodes that have been together for longest are next to each other.
     nodes: Vec<Vec<NodeId>>,
-    /// What they were formed for.
+    /// The inputs from which the groups were formed.
     basis: Option<(Shape, Vec<(Described, Member)>)>,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Division {
     pub(super) count: usize,
     /// By place; `None` for a node that leaves.
     pub(super) group_of: Vec<Option<usize>>,
-    /// By partition.
+    /// By partition: the group that should hold all its replicas.
     pub(super) homes: Vec<usize>,
     /// By place: what the node would hold without groups, and its weight within its group.
     pub(super) shares: Vec<f64>,
@@ -52,7 +52,7 @@ impl Division {
 }
 
 impl Groups {
-    /// From each node's group, as [`Groups::numbers`] has told it.
+    /// Rebuilds the groups from the result of [`Groups::numbers`].
     pub fn from_numbers(numbers: impl Iterator<Item = (NodeId, u32)>) -> Groups {
         let mut nodes: BTreeMap<u32, Vec<NodeId>> = BTreeMap::new();
         numbers.for_each(|(node, number)| nodes.entry(number).or_default().push(node));
@@ -103,7 +103,7 @@ impl Groups {
         division
     }
 
-    /// Returns the nodes at these places, and the groups as indexes of them.
+    /// Regroups the nodes if the inputs have changed. Returns the nodes at `places`, and the groups as indexes into that list.
     fn follow(
         &mut self,
         problem: &Problem,

@@ -7,13 +7,13 @@ use super::problem::Problem;
 use std::cmp::Reverse;
 use types::Duty;
 
-/// `group_of` is indexed by place. Each group gets as many partitions as it has `room` for.
+/// `group_of` is indexed by place. `room` is the number of partitions that each group gets.
 pub(super) fn assign(problem: &Problem, group_of: &[Option<usize>], mut room: Vec<usize>) -> Vec<usize> {
     let mut pairs = Vec::new();
     for (partition, members) in problem.members.iter().enumerate() {
         for group in members.iter().filter_map(|place| group_of[*place]) {
             let inside = || members.iter().filter(|place| group_of[**place] == Some(group));
-            // These can't follow the partition to another group.
+            // Replicas on cordoned nodes can't follow the partition to another group.
             let cordoned = inside().filter(|place| problem.sites[**place].duty == Duty::Cordoned).count();
             pairs.push((Reverse((cordoned, inside().count())), partition, group));
         }

@@ -8,12 +8,12 @@
 //! | even shares | [`placement`] finds the fewest moves within each group |
 //!
 //! [`placement`] only suggests. If a partition needs a step and the suggestion breaks a more important goal, `choice` looks for
-//! another node in the whole cluster. `concessions` says afterwards what has given way.
+//! another node in the whole cluster. `concessions` reports afterwards which goals were not reached.
 //!
 //! # Why planning ends
 //!
 //! A step that a partition needs removes a defect: a missing replica, one on a leaving node, or one too many in a zone. Any other
-//! step adds no defect. It is a step of a shortest way to a goal that stays the same while replicas move, or a gain by itself.
+//! step adds no defect. It lies on a shortest path to a goal that stays the same while replicas move, or is an improvement by itself.
 
 mod choice;
 mod concessions;
@@ -35,7 +35,7 @@ use groups::Division;
 /// No plan needs more rounds. Each replica of a partition moves at most twice.
 const ROUNDS_MAX: usize = 24;
 
-/// What to do next.
+/// The result of one round of planning.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Round {
     /// At most one for each partition, the most urgent first.
@@ -72,7 +72,7 @@ pub fn next_round(problem: &Problem, groups: &mut Groups) -> Round {
     Round { steps, concessions }
 }
 
-/// The steps of all rounds, and what gives way in the end. Leaves `problem` as it is after them.
+/// The steps of all rounds, and the goals that are not reached in the end. Leaves `problem` as it is after them.
 pub fn all_rounds(problem: &mut Problem, groups: &mut Groups) -> Round {
     let mut all = Round::default();
     for _ in 0..ROUNDS_MAX {
@@ -91,7 +91,7 @@ pub fn all_rounds(problem: &mut Problem, groups: &mut Groups) -> Round {
 fn holders(problem: &Problem, disks: &Disks, division: &Division, group: usize) -> Vec<Holder> {
     let holder = |(place, site): (usize, &Site)| {
         let is_outside = division.group_of[place] != Some(group);
-        // It only keeps what it has. Otherwise the suggestions would count on its zone.
+        // A full node keeps its replicas, but receives none. Otherwise the suggestions would count on its zone.
         let is_full = disks.is_full(place) && division.shares[place] + 1e-6 >= disks.held(place).into();
         Holder {
             zone: site.zone,

@@ -13,9 +13,9 @@ pub struct Site {
     pub weight: u32,
     pub duty: Duty,
     pub life: Life,
-    /// What it can store in addition before its disk is nearly full; `None` if it has not said.
+    /// How much more it can store before its disk is nearly full; `None` if it has not reported that.
     pub room_bytes: Option<u64>,
-    /// What deleted data still takes in its store.
+    /// The space that deleted data still takes in its store.
     pub reusable_bytes: u64,
 }
 
@@ -44,9 +44,9 @@ pub struct Problem {
     pub sites: Vec<Site>,
     /// For each partition, the places of its replicas.
     pub members: Vec<Vec<usize>>,
-    /// For each partition, what a replica takes on a disk.
+    /// For each partition, the disk space of one replica.
     pub bytes: Vec<u64>,
-    /// At least 1.
+    /// Replicas per partition, at least 1.
     pub replicas: usize,
     /// The fewest nodes of a group, more than `replicas`. `None` if there are no groups.
     pub group_size: Option<usize>,
@@ -66,7 +66,7 @@ impl Problem {
         }
     }
 
-    /// P64 (zones).
+    /// P64 (zones): whether the nodes that stay are in enough zones for any one zone to fail.
     pub fn zones_suffice(&self) -> bool {
         zones::suffice(&self.zone_sizes(), self.replicas)
     }

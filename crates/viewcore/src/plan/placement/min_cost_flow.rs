@@ -1,7 +1,7 @@
 //! Completes a draft with the fewest moves.
 //!
-//! Replicas have to move away from partitions that lack one (these replicas are new) and from nodes that hold more than
-//! their most. They move to nodes that hold less:
+//! Replicas come from two sources: partitions that lack a replica (these replicas are new), and nodes that hold more than their *most*.
+//! A node's *most* and *least* are its share rounded up and down. The replicas go:
 //!
 //! 1. first to nodes below their least, because these have to be filled anyway,
 //! 2. then to nodes below their most,
@@ -20,7 +20,7 @@ use super::draft::{Draft, Exchange};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// The effort for finding the best partition to hand on. Spreading partitions well matters less than speed.
+/// About how many pairs of a partition and a receiver are compared for one direct move. Spreading partitions well matters less than speed.
 const COMPARISONS: usize = 200;
 
 /// The limits for the cost of a path, tried one after the other. Few paths cost more than two moves.

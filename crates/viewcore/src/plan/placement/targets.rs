@@ -23,9 +23,9 @@ pub(super) struct Targets {
 pub(super) struct PartitionTarget {
     /// The nodes that hold a replica now.
     pub(super) now: Vec<usize>,
-    /// Those of them that stay, because they neither receive nor leave.
+    /// The nodes in `now` that keep their replica, because they neither receive nor leave.
     pub(super) pinned: Vec<usize>,
-    /// Those on leaving nodes that stay nevertheless, because there are too few other nodes.
+    /// Leaving nodes that keep their replica nevertheless, because there are too few other nodes.
     pub(super) kept: Vec<usize>,
     /// The number of replicas that it should have on open nodes.
     pub(super) wanted: usize,
