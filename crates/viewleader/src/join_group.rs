@@ -100,7 +100,9 @@ async fn ask(
         return if is_complete { Ok(reply) } else { Err(incomplete()) };
     };
     match ErrorCode::from_number(error.code) {
-        ErrorCode::Refused | ErrorCode::Invalid => Err(NotAdmitted::Permanent(Error::JoinRefused(error.message.clone()))),
+        ErrorCode::Refused | ErrorCode::Invalid => {
+            Err(NotAdmitted::Permanent(Error::JoinRefused(error.message.clone())))
+        }
         _ => Err(NotAdmitted::Retryable(error.message.clone())),
     }
 }

@@ -319,7 +319,11 @@ impl Task {
     fn publish_findings(&self) {
         let sick = self.leader.sicknesses().all(&self.state.borrow(), self.now_ms());
         let heartbeats = self.leader.heartbeats();
-        self.findings.send_replace(Findings { low_space: heartbeats.low_space(), sick, may_compact: heartbeats.may_compact() });
+        self.findings.send_replace(Findings {
+            low_space: heartbeats.low_space(),
+            sick,
+            may_compact: heartbeats.may_compact(),
+        });
     }
 
     fn count_sessions(&self) {

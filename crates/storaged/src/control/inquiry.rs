@@ -92,7 +92,12 @@ impl Inquiry {
         open.iter().zip(replies).try_for_each(|(address, reply)| self.take_reply(identity, address, reply.ok()))
     }
 
-    fn take_reply(&mut self, identity: Identity, address: &str, reply: Option<v1::LastMarkReply>) -> Result<(), Hindrance> {
+    fn take_reply(
+        &mut self,
+        identity: Identity,
+        address: &str,
+        reply: Option<v1::LastMarkReply>,
+    ) -> Result<(), Hindrance> {
         let Some(reply) = reply.filter(|reply| cluster_of(reply) == identity.cluster) else {
             return Ok(());
         };

@@ -284,7 +284,11 @@ impl ExpiryTimers {
     }
 
     /// Drops the outdated timers of one block of the file, so that the file doesn't grow while TTLs are renewed.
-    pub(crate) fn prune_file(&mut self, now: Moment, is_replaced: impl Fn(usize, &Bytes, Seq) -> bool) -> io::Result<()> {
+    pub(crate) fn prune_file(
+        &mut self,
+        now: Moment,
+        is_replaced: impl Fn(usize, &Bytes, Seq) -> bool,
+    ) -> io::Result<()> {
         if self.to_prune > 0 {
             let mut timers = self.distant.take_next()?;
             let checked = timers.len();

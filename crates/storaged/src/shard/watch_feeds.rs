@@ -148,8 +148,7 @@ impl WatchFeeds {
                 Err(why) => {
                     // The log was trimmed within this burst, or the replica is not the primary any more.
                     let feed = self.slots.remove(&slot);
-                    feed.into_iter()
-                        .for_each(|feed| feed.subscribers().for_each(|s| s.end(feed.partition, why)));
+                    feed.into_iter().for_each(|feed| feed.subscribers().for_each(|s| s.end(feed.partition, why)));
                     return;
                 }
             }

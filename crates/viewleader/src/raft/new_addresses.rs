@@ -35,7 +35,8 @@ pub(super) async fn announce(group: Group) {
         }
         let mut asked = identity.moved_peers();
         asked.retain(|address| !known.values().any(|known| known == address));
-        let answers = join_all(asked.iter().map(|address| group.peer_clients.exchange_addresses(address, ANSWER_TIMEOUT)));
+        let answers =
+            join_all(asked.iter().map(|address| group.peer_clients.exchange_addresses(address, ANSWER_TIMEOUT)));
         for (address, answer) in asked.iter().zip(answers.await) {
             match answer {
                 Ok(member) => drop(heard.insert(member)),

@@ -48,7 +48,12 @@ fn setting(flag: &str, lines: &[&str]) -> Setting {
         text = before.trim_end().to_owned();
     }
     let meaning = text.replace(" Possible values: - ", ": ").replace(" - ", "; ").replace('|', "\\|");
-    Setting { flag: flag.to_owned(), default: if default.is_empty() { "–".to_owned() } else { default }, variable, meaning }
+    Setting {
+        flag: flag.to_owned(),
+        default: if default.is_empty() { "–".to_owned() } else { default },
+        variable,
+        meaning,
+    }
 }
 
 fn settings(server: &str) -> Result<Vec<Setting>> {
@@ -79,7 +84,10 @@ fn configuration_page_shows_all_settings() -> Result<()> {
         }
     }
     for (command, title, guide) in [("etcd", "Etcd front", "etcd.md"), ("backup", "Archiver", "backups.md")] {
-        writeln!(page, "\n## {title}\n\nThis is `dhtctl {command}`, and [{guide}]({guide}) is its guide.\n{ONLY_FLAGS}")?;
+        writeln!(
+            page,
+            "\n## {title}\n\nThis is `dhtctl {command}`, and [{guide}]({guide}) is its guide.\n{ONLY_FLAGS}"
+        )?;
         writeln!(page, "\n| Flag | Default | Meaning |\n| --- | --- | --- |")?;
         for Setting { flag, default, variable, meaning } in settings(command)? {
             let variable = if variable.is_empty() { variable } else { format!(", `{variable}`") };

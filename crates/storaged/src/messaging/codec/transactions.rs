@@ -97,14 +97,17 @@ pub(crate) fn wire_bytes(message: &v1::BetweenPartitions) -> usize {
     };
     let result = |placed: &v1::PlacedResult| match placed.result.as_ref().and_then(|result| result.result.as_ref()) {
         Some(v1::step_result::Result::Found(found)) => OVERHEAD_BYTES + found.value.len(),
-        Some(v1::step_result::Result::Inspected(found)) => 2 * OVERHEAD_BYTES + found.value.as_ref().map_or(0, Bytes::len),
+        Some(v1::step_result::Result::Inspected(found)) => {
+            2 * OVERHEAD_BYTES + found.value.as_ref().map_or(0, Bytes::len)
+        }
         Some(v1::step_result::Result::Edited(edited)) => 2 * OVERHEAD_BYTES + edited.sum.as_ref().map_or(0, Bytes::len),
         _ => OVERHEAD_BYTES,
     };
     match &message.body {
         Some(Wire::Prepare(prepare)) => {
             let steps = prepare.then.iter().chain(&prepare.otherwise).map(step).sum::<usize>();
-            OVERHEAD_BYTES + prepare.fence.as_ref().map_or(0, |fence| fence.name.len() + 12)
+            OVERHEAD_BYTES
+                + prepare.fence.as_ref().map_or(0, |fence| fence.name.len() + 12)
                 + steps
                 + prepare.conditions.iter().map(condition).sum::<usize>()
         }
