@@ -80,13 +80,10 @@ impl LeadersService {
                 vec![("kind", task.kind.clone()), ("name", task.name.clone()), ("severity", severity)],
             ))
         });
-        let ages =
-            || tasks.iter().filter(|_| memory.is_some()).filter_map(|task| Some((task.name.clone(), task.age_ms?)));
-        let backups = ages().map(|(name, _)| ("viewleader_backup_age_seconds", vec![("name", name)]));
-        self.raised.set(sick.chain(troubled).chain(backups).collect());
-        for (name, age_ms) in ages() {
-            gauge!("viewleader_backup_age_seconds", "name" => name).set(age_ms as f64 / 1000.0);
-        }
+        let backups = tasks.iter().filter(|_| memory.is_some()).filter_map(|task| {
+            Some((("viewleader_backup_age_seconds", vec![("name", task.name.clone())]), task.age_ms? as f64 / 1000.0))
+        });
+        self.raised.set(sick.chain(troubled).map(|series| (series, 1.0)).chain(backups).collect());
     }
 }
 

@@ -1,22 +1,23 @@
-//! Gauges whose labels name what is wrong.
+//! Gauges whose labels come and go, such as the name of a sick node.
 
 use metrics::gauge;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// A gauge's name and labels.
 type Series = (&'static str, Vec<(&'static str, String)>);
 
-/// The gauges that are 1 while something is wrong with what their labels name. Clones share them.
+/// The series that were set last time. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Raised(Arc<Mutex<BTreeSet<Series>>>);
+pub(super) struct Raised(Arc<Mutex<BTreeMap<Series, f64>>>);
 
 impl Raised {
-    /// Sets these gauges to 1, and resets those to 0 that were raised before and are not among them.
-    pub(super) fn set(&self, now: BTreeSet<Series>) {
+    /// Sets these gauges, and resets the others of the last call to 0. Each is written once, because a scrape can come at any time.
+    pub(super) fn set(&self, now: BTreeMap<Series, f64>) {
         let mut before = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for series @ (name, labels) in before.union(&now) {
-            gauge!(*name, labels).set(f64::from(now.contains(series)));
+        let ended = before.keys().filter(|series| !now.contains_key(series)).map(|series| (series, &0.0));
+        for ((name, labels), value) in ended.chain(&now) {
+            gauge!(*name, labels).set(*value);
         }
         *before = now;
     }
