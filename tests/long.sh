@@ -35,7 +35,7 @@ for suite in "${suites[@]}"; do
         service-sim) # the backup, restore and the etcd fronts on simulated time, for 10 minutes each
             run cargo run --release -p service-sim -- backup --seeds 0..1000000 --minutes 10
             run cargo run --release -p service-sim -- fronts --seeds 0..1000000 --minutes 10 ;;
-        model) # every order of events in the small and the large worlds, and a part of two larger ones
+        model) # all states of the small and the large worlds, and a part of two larger ones
             run cargo run --release -p model -- --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network, with 100 seeds
             # Nearly all the time goes to generic code of other crates. Unlike --release, this keeps openraft's assertions.

@@ -1,8 +1,8 @@
-//! The model checker: explores every possible order of events in tiny clusters.
+//! The model checker: explores all states of tiny worlds.
 //!
 //! The simulator (`tests/sim`) runs larger clusters through a few random histories. Here a **world** is tiny: three or
 //! four nodes, one or two writes, a crash, a failover. [`stateright`] explores all of its states. Messages may arrive
-//! in any order or never, an fsync may take any time, and a crash may lose any part of what is not synced. The code
+//! late or never, and in some worlds in any order. A crash may lose any part of what is not synced. The code
 //! under test is the real one: [`replcore::Replica::step`] and [`viewcore::ClusterState::apply`].
 //!
 //! * [`replication`]: worlds with one partition and its replicas.

@@ -7,7 +7,7 @@ use model::size::Size;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Explore every possible order of events in tiny clusters.
+/// Explore all states of tiny worlds.
 ///
 /// The exit code is 1 if a property was violated.
 #[derive(Parser)]
