@@ -3,7 +3,7 @@
 use super::NOTHING;
 use super::history::check_answer;
 use super::state::{Envelope, PARTITION, WorldState};
-use crate::node::EmptyState;
+use crate::node::{EmptyState, Node};
 use crate::viewleaders::{Viewleaders, registration};
 use crate::violation::{ASSERTED, DURABLE, PROMISE, RECOVERS};
 use bytes::Bytes;
@@ -61,6 +61,13 @@ const LEAVES: NodeId = NodeId(3);
 /// Everything that can happen now.
 pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
     let budget = state.budget;
+    let epoch = state.viewleaders.epoch();
+    let lacks_view = |node: &Node| node.view.as_ref().is_none_or(|view| view.epoch < epoch);
+    if budget.prompt_views
+        && let Some(node) = state.nodes.iter().find(|node| ![NodeId(1), LEAVES].contains(&node.id) && lacks_view(node))
+    {
+        return actions.push(Action::Learn(node.id));
+    }
     let (mut previous, mut stream) = (None, None);
     for (hash, envelope) in &state.network {
         // Copies of a message are one choice. In an ordered stream, only the oldest message can arrive.
@@ -72,7 +79,6 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
             }
         }
     }
-    let epoch = state.viewleaders.epoch();
     for node in &state.nodes {
         let id = node.id;
         let Some(replica) = &node.replica else {
@@ -82,7 +88,7 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
         if !node.pending.is_empty() {
             actions.push(Action::Sync(id));
         }
-        if node.view.as_ref().is_none_or(|view| view.epoch < epoch) {
+        if lacks_view(node) {
             actions.push(Action::Learn(id));
         }
         if budget.crashes > 0 {

@@ -31,10 +31,23 @@ impl From<ReplicationWorld> for Budget {
             duplicates,
             member_change,
             ordered,
+            prompt_views,
             ..
         } = world;
         let prune = !world.expect_violation;
-        Budget { writes, retries, reads, vouching, crashes, takeovers, duplicates, member_change, ordered, prune }
+        Budget {
+            writes,
+            retries,
+            reads,
+            vouching,
+            crashes,
+            takeovers,
+            duplicates,
+            member_change,
+            ordered,
+            prompt_views,
+            prune,
+        }
     }
 }
 
@@ -97,9 +110,10 @@ impl ReplicationWorld {
             history: Arc::new(History::default()),
         };
         action::settle(&mut state);
-        if self.learner_filled {
+        if self.members_decided {
             action::take(&mut state, action::Action::Fill);
             action::settle(&mut state);
+            action::take(&mut state, action::Action::Members);
         }
         if self.counting {
             // A count means nothing to the primary before its followers have confirmed a read.

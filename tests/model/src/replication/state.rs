@@ -48,6 +48,7 @@ pub struct Budget {
     pub duplicates: u8,
     pub member_change: bool,
     pub ordered: bool,
+    pub prompt_views: bool,
     /// See [`WorldState::prune`].
     pub prune: bool,
 }

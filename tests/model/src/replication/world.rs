@@ -30,8 +30,10 @@ pub struct ReplicationWorld {
     pub ordered: bool,
     /// Node 4 replaces node 3.
     pub member_change: bool,
-    /// The world begins when node 4 is a learner that has caught up, so the orders of its filling are left out.
-    pub learner_filled: bool,
+    /// The world begins when node 4 has caught up as a learner, and the viewleaders have made it a member. No node knows that yet.
+    pub members_decided: bool,
+    /// Only the first primary and the member that leaves can be late with a view. Together, they can still commit in the old term.
+    pub prompt_views: bool,
     /// See [`crate::explore::World::expecting_violation`].
     pub expect_violation: bool,
 }
@@ -52,7 +54,8 @@ pub(crate) const NOTHING: ReplicationWorld = ReplicationWorld {
     duplicates: 0,
     ordered: false,
     member_change: false,
-    learner_filled: false,
+    members_decided: false,
+    prompt_views: false,
     expect_violation: false,
 };
 
@@ -161,14 +164,15 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
         ..NOTHING
     },
     ReplicationWorld {
-        name: "learner-takeover",
-        description: "a write, a learner that has caught up replaces node 3, a failover; ordered messages",
+        name: "new-member-takeover",
+        description: "a write and a failover while node 4, already filled, replaces node 3; only nodes 1 and 3 get views late; ordered messages",
         size: Size::Large,
         nodes: 4,
         writes: 1,
         takeovers: 1,
         member_change: true,
-        learner_filled: true,
+        members_decided: true,
+        prompt_views: true,
         ordered: true,
         ..NOTHING
     },
