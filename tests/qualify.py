@@ -83,8 +83,16 @@ def read_rows() -> dict[str, Row]:
 
 
 def verdict(rows: dict[str, Row]) -> str:
-    missing = [row.suite for row in rows.values() if not row.has_passed()]
-    return f"**Not qualified:** {len(missing)} of {len(rows)} suites have not passed." if missing else "**All suites have passed.**"
+    passed = [row for row in rows.values() if row.has_passed()]
+    current = sum(row.is_current() for row in passed)
+    head = git("log", "-1", "--format=%h", "--abbrev=8", "--", *ALL_BUT_REPORTS).stdout.strip()
+    state = "Qualified" if current == len(rows) else "Not qualified"
+    text = f"**{state}: {current} of {len(rows)} suites have passed on the code of commit `{head}`.**"
+    if earlier := len(passed) - current:
+        text += f" {earlier} have passed only on earlier code."
+    if missing := len(rows) - len(passed):
+        text += f" {missing} have failed, or have not run."
+    return text
 
 
 def report(changed: list[Row]) -> None:
