@@ -26,6 +26,10 @@ pub fn update(catalogue: &Catalogue, workspace: &Path, copy: &Path) -> Result<()
     find_files(copy, Path::new(""), &mut old_files)?;
     for file in old_files.difference(&files) {
         std::fs::remove_file(copy.join(file))?;
+        // Cargo would take the empty folder of a crate that was renamed for a member of the workspace.
+        for folder in file.ancestors().skip(1).filter(|folder| !folder.as_os_str().is_empty()) {
+            let _not_empty = std::fs::remove_dir(copy.join(folder));
+        }
     }
     let switches = catalogue.switches();
     let crates: BTreeSet<PathBuf> =

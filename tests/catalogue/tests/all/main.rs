@@ -67,3 +67,14 @@ fn a_change_must_fit_exactly_one_place() {
     assert!(problems(&[switch(1, "d", "")]).contains("no longer contains"));
     assert!(problems(&[switch(1, "a + b", ""), switch(2, "b + c", "")]).contains("overlap"));
 }
+
+/// Guards against a copy that no longer builds after a crate was renamed.
+#[test]
+fn the_copy_loses_the_folder_of_a_removed_crate() {
+    let copy = tempfile::tempdir().unwrap();
+    let old = copy.path().join("crates/removed");
+    std::fs::create_dir_all(old.join("src")).unwrap();
+    std::fs::write(old.join("src/lib.rs"), "").unwrap();
+    scratch::update(&Catalogue::load(workspace()).unwrap(), workspace(), copy.path()).unwrap();
+    assert!(!old.exists() && copy.path().join("crates/types/src/lib.rs").exists());
+}
