@@ -121,8 +121,8 @@ impl StorageCounter {
         log
     }
 
-    /// Updates the figures, and counts the surplus keyspaces. Usually there are none, and then the engine is not asked again
-    /// until the next view.
+    /// Updates the figures, and counts the surplus keyspaces. Usually there are none. In that case, this function doesn't ask
+    /// the engine for them again until the next view.
     fn update_figures(&self) {
         let view = self.view.borrow().clone();
         let mut figures = self.report.lock();

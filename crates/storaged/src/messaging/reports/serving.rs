@@ -21,7 +21,7 @@ pub(crate) struct Serving {
 #[derive(Debug, Default)]
 struct State {
     served: BTreeMap<PartitionId, Served>,
-    /// Partitions whose latest state this session has not sent. If one is missing in `served`, the node does not serve it any more.
+    /// Partitions whose latest state this session has not sent. The node has stopped serving those that `served` lacks.
     changed: BTreeSet<PartitionId>,
     /// When this node last began to serve a partition.
     began: Option<Instant>,
