@@ -83,15 +83,16 @@ impl TestCluster {
         }
     }
 
-    /// Whether a server answers `/readyz` with 200. The viewleaders may not have noticed yet that it was restarted.
-    pub(crate) async fn is_ready(&self, index: usize) -> bool {
+    /// Whether a server has finished its start. The viewleaders may not have noticed yet that it was restarted.
+    pub(crate) async fn has_started(&self, index: usize) -> bool {
         let address = self.slot(index).http.to_string();
         let ask = async {
             let mut stream = self.leaders.connector().stream(&address).await.ok()?;
-            stream.write_all(format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\n\r\n").as_bytes()).await.ok()?;
-            let mut status = [0; 12];
-            stream.read_exact(&mut status).await.ok()?;
-            Some(status.ends_with(b"200"))
+            let request = format!("GET /readyz?verbose HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+            stream.write_all(request.as_bytes()).await.ok()?;
+            let mut answer = String::new();
+            stream.read_to_string(&mut answer).await.ok()?;
+            Some(shows_a_finished_start(&answer))
         };
         tokio::time::timeout(ANSWER_MAX, ask).await == Ok(Some(true))
     }
@@ -156,9 +157,25 @@ impl TestCluster {
     }
 }
 
+/// Whether all checks of `/readyz?verbose` pass, except that of the server's health. A node that the harness has killed three times
+/// counts as sick for up to two minutes (P37), and the next fault need not wait for that.
+fn shows_a_finished_start(answer: &str) -> bool {
+    let passes_any = answer.lines().any(|line| line.starts_with("[+] "));
+    passes_any && answer.lines().filter_map(|line| line.strip_prefix("[-] ")).all(|check| check.starts_with("health:"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Guards against power cuts that come only once a minute, and against those that come before a node has read its files.
+    #[test]
+    fn a_sick_node_has_started_once_it_has_caught_up() {
+        let sick = "[+] accepted ok\n[-] health: it crashes again and again\n";
+        assert!(shows_a_finished_start(sick));
+        assert!(!shows_a_finished_start(&format!("{sick}[-] caught-up: 8 replicas are behind\n")));
+        assert!(!shows_a_finished_start("HTTP/1.1 403 Forbidden\r\n\r\n"));
+    }
 
     fn after(seconds: u64, look: impl Fn(u64) -> Option<PendingMoves>) -> Option<(u64, String)> {
         let mut timeout = ProgressTimeout::default();

@@ -148,7 +148,7 @@ async fn start(context: &mut FaultContext<'_>, targets: &[usize]) -> Result<(), 
 async fn await_started(context: &FaultContext<'_>, targets: &[usize]) -> Result<(), Error> {
     let began = Instant::now();
     for target in targets {
-        while !context.cluster.is_ready(*target).await {
+        while !context.cluster.has_started(*target).await {
             context.cluster.check_processes()?;
             if began.elapsed() > STARTS_WITHIN {
                 return Err(Error::Cluster(format!("{} does not become ready again", context.name(*target))));
