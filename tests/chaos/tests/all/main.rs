@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// What a debug build can serve with all workloads on two cores. With the defaults, requests wait for seconds for a processor,
+/// and few operations are left to check. `tests/long.sh chaos` runs the defaults on a release build.
+const SMALL_CLUSTER: &str = "--nodes 3 --partitions 8 --clients 1";
 
 /// Creates a `dht-chaos` command that keeps all its files in `directory`.
 fn dht_chaos(directory: &Path, arguments: &str) -> Command {
@@ -73,8 +76,8 @@ fn assert_nothing_is_left(directory: &Path) {
 #[ignore = "slow"]
 fn a_short_run_succeeds_and_leaves_nothing_behind() {
     let directory = temporary_directory();
-    let output =
-        dht_chaos(directory.path(), "run --seconds 20 --faults kill,pause,cut --seed 1 --floor 0").output().unwrap();
+    let line = format!("run --seconds 20 --faults kill,pause,cut --seed 1 --floor 0 {SMALL_CLUSTER}");
+    let output = dht_chaos(directory.path(), &line).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_nothing_is_left(directory.path());
     let report = report(directory.path());
@@ -90,7 +93,8 @@ fn a_short_run_succeeds_and_leaves_nothing_behind() {
 #[ignore = "slow"]
 fn a_cut_that_cuts_nothing_fails_the_run() {
     let directory = temporary_directory();
-    let output = dht_chaos(directory.path(), "run --seconds 9 --faults empty-cut --seed 1 --floor 0").output().unwrap();
+    let line = format!("run --seconds 9 --faults empty-cut --seed 1 --floor 0 {SMALL_CLUSTER}");
+    let output = dht_chaos(directory.path(), &line).output().unwrap();
     assert_eq!(output.status.code(), Some(3), "{}", text(&output));
     assert!(text(&output).contains("blocked nothing"), "{}", text(&output));
     assert_eq!(report(directory.path())["verdict"], "faults_did_not_land");
@@ -108,7 +112,7 @@ fn a_cut_that_cuts_nothing_fails_the_run() {
 fn a_matrix_tests_every_workload_with_every_fault() {
     const FAULTS: [&str; 2] = ["leader-flip", "leader-disk-full"];
     let directory = temporary_directory();
-    let line = format!("matrix --faults {} --seed 1 --floor 0", FAULTS.join(","));
+    let line = format!("matrix --faults {} --seed 1 --floor 0 {SMALL_CLUSTER}", FAULTS.join(","));
     let output = dht_chaos(directory.path(), &line).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_nothing_is_left(directory.path());
