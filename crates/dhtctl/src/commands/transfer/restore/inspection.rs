@@ -96,7 +96,8 @@ async fn check_archive(reader: &Reader) -> Result<Summary, Failure> {
     warn_of_clones(reader).await?;
     let whole_count = points.iter().filter(|(_, is_whole)| *is_whole).count();
     let whole_points = counted(whole_count, "point");
-    let problem = match findings.text() {
+    // An object may have become unreadable since it was checked.
+    let problem = match findings.text().or_else(|| reader.findings().text()) {
         Some(text) => Some(text),
         None if whole_count < points.len() => Some("an old object is missing".to_owned()),
         None if points.is_empty() => Some("its first copy is unfinished".to_owned()),
