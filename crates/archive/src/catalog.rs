@@ -151,15 +151,15 @@ impl Catalog {
         if self.unreadable.keys().any(|name| pack::is_merged(name)) {
             return BTreeSet::new();
         }
-        let is_merged = |stamp: u64| self.packs.values().any(|pack| pack.label.covers(stamp));
         let is_damaged = |name: &str| self.left_out().any(|left_out| pack::stem_of(left_out) == pack::stem_of(name));
-        let mut missing = BTreeSet::new();
-        for (stamp, name) in self.packs.values().flat_map(|pack| &pack.label.follows) {
-            if *stamp >= from && !self.packs.contains_key(name) && !is_merged(*stamp) && !is_damaged(name) {
-                missing.insert(name.clone());
-            }
-        }
-        missing
+        self.gaps().filter(|(stamp, name)| *stamp >= from && !is_damaged(name)).map(|(_, name)| name.clone()).collect()
+    }
+
+    /// The stamps and names of the packs that another one follows, and that can't be used, by themselves or as a part of a merged pack.
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = &(u64, String)> {
+        let is_merged = |stamp: u64| self.packs.values().any(|pack| pack.label.covers(stamp));
+        let links = self.packs.values().flat_map(|pack| &pack.label.follows);
+        links.filter(move |(stamp, name)| !self.packs.contains_key(name) && !is_merged(*stamp))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::block::{Chain, Point};
 use crate::error::Error;
+use crate::findings::Findings;
 use crate::moment::{self, Choice, Moment, RECENT_UPTIME_MS, time_text};
 use crate::order;
 use crate::overlap::describe;
@@ -38,7 +39,7 @@ impl Reader {
             }
         }
         if !is_exact {
-            self.check_unreadable(time_ms, wanted_ms)?;
+            self.check_lost_packs(point.moment(), wanted_ms)?;
         }
         warnings.extend(self.findings().text().map(|findings| format!("{findings}, so points are lost")));
         Ok(Chosen { point, warnings })
@@ -53,7 +54,8 @@ impl Reader {
             let is_relevant =
                 |it: &Moment| ends.iter().any(|end| it.uptime_ms.abs_diff(end.uptime_ms) <= RECENT_UPTIME_MS);
             let relevant: Vec<Moment> = moments.iter().copied().filter(is_relevant).collect();
-            let histories = order::histories(self.points_at(&relevant).await?, &self.history());
+            let mut histories = order::histories(self.points_at(&relevant).await?, &self.history());
+            order::sort_histories(&mut histories, &self.catalog(), &self.history());
             moments = order::restamped(&moments, &histories);
             let passes = moment::passes(&moments, wanted_ms);
             let ends = ends_of(&passes);
@@ -65,7 +67,22 @@ impl Reader {
                 }
             }
         }
-        moment::choose(&moments, wanted_ms).map_err(Error::Usage)
+        let choice =
+            moment::choose(&moments, wanted_ms).map_err(|refusal| match self.catalog().unreadable.values().next() {
+                Some(unreadable) if ends.is_empty() => {
+                    Error::Target(format!("{}, and without that object {refusal}", unreadable.why))
+                }
+                _ => Error::Usage(refusal),
+            })?;
+        // Positions don't order points with the same keys. So among reordered points, dates may fall although no clock has.
+        let near_times = |moments: &[Moment]| {
+            Vec::from_iter(moments.iter().filter(|moment| moment.is_near(wanted_ms)).map(|moment| moment.time_ms))
+        };
+        let as_stamped = self.moments();
+        if near_times(&moments) == near_times(&as_stamped) {
+            moment::check_clock_was_corrected(&as_stamped, wanted_ms, choice.time_ms).map_err(Error::Usage)?;
+        }
+        Ok(choice)
     }
 
     async fn newest(&self) -> Result<u64, Error> {
@@ -98,18 +115,47 @@ impl Reader {
         )))
     }
 
-    /// P68 (a local trouble stays local): an unreadable pack may have a better point than the chosen one. Only its name can tell.
-    fn check_unreadable(&self, chosen_ms: u64, wanted_ms: Option<u64>) -> Result<(), Error> {
-        let (catalog, history) = (self.catalog(), self.history());
-        let Some((_, chosen)) = history.points.get(&chosen_ms) else { return Ok(()) };
+    /// P68 (a local trouble stays local): a lost pack may have a better point than the chosen one.
+    ///
+    /// Without a wanted time, only unreadable packs count. They may return, whereas the newest point that is left stays the best.
+    fn check_lost_packs(&self, chosen: Moment, wanted_ms: Option<u64>) -> Result<(), Error> {
+        let mut findings = self.findings();
+        if wanted_ms.is_none() {
+            findings = Findings { unreadable: findings.unreadable, ..Findings::default() };
+        }
+        let Some(why) = findings.text() else { return Ok(()) };
+        let names = findings.unreadable.keys().chain(&findings.damaged);
+        if !self.is_any_named_between(names, chosen, wanted_ms)
+            && !wanted_ms.is_some_and(|wanted_ms| self.has_gap_before(chosen, wanted_ms))
+        {
+            return Ok(());
+        }
+        let message = format!(
+            "{why}, and that object may have a later point than {}; to do without it, give that time to --at",
+            time_text(chosen.time_ms)
+        );
+        Err(if findings.unreadable.is_empty() { Error::Usage(message) } else { Error::Target(message) })
+    }
+
+    /// Whether the date in one of these names of packs lies after the chosen point, and before the first point after the wanted time.
+    /// Of the newest pack, nothing but its name is known.
+    fn is_any_named_between<'a>(
+        &self,
+        mut names: impl Iterator<Item = &'a String>,
+        chosen: Moment,
+        wanted_ms: Option<u64>,
+    ) -> bool {
+        let history = self.history();
+        let Some((_, chosen)) = history.points.get(&chosen.time_ms) else { return false };
         let next = wanted_ms.and_then(|wanted_ms| history.points.range(wanted_ms.saturating_add(1)..).next());
-        let is_between =
-            |name: &str| name > chosen.pack.name() && next.is_none_or(|(_, (_, next))| name < next.pack.name());
-        let Some((_, unreadable)) = catalog.unreadable.iter().find(|(name, _)| is_between(name)) else { return Ok(()) };
-        Err(Error::Target(format!(
-            "{}, and that object may have a later point than {}; to do without it, give that time to --at",
-            unreadable.why,
-            time_text(chosen_ms)
-        )))
+        names.any(|name| **name > *chosen.pack.name() && next.is_none_or(|(_, (_, next))| **name < *next.pack.name()))
+    }
+
+    /// Whether a pack is lost after the chosen point, and before its clock has passed the wanted time. Unlike the dates in names, this
+    /// also holds if a clock was wrong.
+    fn has_gap_before(&self, chosen: Moment, wanted_ms: u64) -> bool {
+        let has_passed = |later: &Moment| later.time_ms > wanted_ms && later.shares_clock_setting_with(chosen);
+        let passed = self.moments().into_iter().find(|moment| *moment > chosen && has_passed(moment));
+        self.catalog().gaps().any(|(stamp, _)| *stamp > chosen.stamp && passed.is_none_or(|it| *stamp < it.stamp))
     }
 }

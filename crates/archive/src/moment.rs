@@ -91,13 +91,40 @@ pub fn choose(moments: &[Moment], wanted_ms: u64) -> Result<Choice, String> {
         return Ok(Choice { time_ms: latest_ms, rivals_ms: Vec::new() });
     }
     let newest = moments[moments.len() - 1];
-    choose_among_clock_settings(&near_moments, newest).map_err(|times| {
-        format!(
-            "a clock was set back, so the backup has at least two points for {}; in the order in which they were made: {times}; give \
-             one of these to --at",
-            time_text(wanted_ms)
-        )
-    })
+    choose_among_clock_settings(&near_moments, newest).map_err(|times| ambiguous(wanted_ms, &times))
+}
+
+fn ambiguous(wanted_ms: u64, times: &str) -> String {
+    format!(
+        "a clock was set back, so the backup has at least two points for {}; in the order in which they were made: {times}; give one \
+         of these to --at",
+        time_text(wanted_ms)
+    )
+}
+
+/// A time without an archiver looks like a clock that is set forward. So a clock that has fallen behind a little may still be behind
+/// at the chosen point, unless that has the setting of the newest. `moments` must be sorted.
+///
+/// # Errors
+/// If it may be. The error names the chosen point, and the last one before the clock fell behind.
+pub(crate) fn check_clock_was_corrected(moments: &[Moment], wanted_ms: u64, chosen_ms: u64) -> Result<(), String> {
+    let near = Vec::from_iter(moments.iter().copied().filter(|moment| moment.is_near(wanted_ms)));
+    let (Some(place), Some(&newest)) = (near.iter().position(|it| it.time_ms == chosen_ms), moments.last()) else {
+        return Ok(());
+    };
+    let (before, chosen) = (&near[..place], near[place]);
+    if chosen_ms == wanted_ms || chosen.shares_clock_setting_with(newest) {
+        return Ok(());
+    }
+    let is_plausible = |moment: &&Moment| moment.fits_before(chosen) && moment.fits_before(newest);
+    let falls_behind_after =
+        |moment: &&Moment| before.iter().any(|later| later > *moment && !moment.fits_before(*later));
+    match before.iter().filter(is_plausible).rfind(falls_behind_after) {
+        Some(earlier) => {
+            Err(ambiguous(wanted_ms, &format!("{}, {}", time_text(earlier.time_ms), time_text(chosen_ms))))
+        }
+        None => Ok(()),
+    }
 }
 
 /// The points near the wanted time, for each time that the dates of these sorted moments pass it.
@@ -196,6 +223,23 @@ mod tests {
         let newest = moment(10_900, 500, 100);
         let moments = [&[before_the_true_jump, misdated][..], &corrected, &[newest]].concat();
         assert_eq!(choose(&moments, 10_411_000).unwrap(), Choice { time_ms: 10_410_000, rivals_ms: Vec::new() });
+    }
+
+    /// The clock is set back by 90 s. No archiver runs for 40 s, and meanwhile the clock is corrected by only 50 s.
+    #[test]
+    fn the_operator_chooses_if_an_outage_may_hide_a_clock_that_is_behind() {
+        let moment = |time_s: u64, uptime_s: u64, set_back_s: u64| Moment {
+            stamp: (time_s + set_back_s) * 1000,
+            time_ms: time_s * 1000,
+            uptime_ms: uptime_s * 1000,
+        };
+        let check = |newest: Moment| {
+            let moments = [moment(10_180, 180, 0), moment(10_091, 181, 90), moment(10_182, 182, 90), newest];
+            check_clock_was_corrected(&moments, 10_183_000, 10_182_000)
+        };
+        let error = check(moment(10_300, 260, 90)).unwrap_err();
+        assert!(error.contains(&format!("{}, {}", time_text(10_180_000), time_text(10_182_000))), "{error}");
+        assert_eq!(check(moment(10_300, 300, 90)), Ok(()));
     }
 
     /// The archive can't know whether the wall clock was behind from then on, or ahead until then.

@@ -72,12 +72,27 @@ fn descends_from(pack: &Pack, ancestor: &Pack, catalog: &Catalog) -> bool {
     false
 }
 
-/// The moments as they would be if each session had seen all earlier points. `histories` give the order of some of them.
-pub(crate) fn restamped(moments: &[Moment], histories: &[Vec<Point>]) -> Vec<Moment> {
-    // A history whose first session has missed the newest packs soon sees them. So its last stamp is more reliable than its first.
-    let mut histories = Vec::from_iter(histories);
+/// Sorts histories in the order in which they were written. A history comes after each one that it has seen, and that has not seen it.
+pub(crate) fn sort_histories(histories: &mut [Vec<Point>], catalog: &Catalog, history: &History) {
+    let pack_of = |point: Option<&Point>| history.points.get(&point?.time_ms).map(|(_, location)| &location.pack);
+    let has_seen = |one: &[Point], other: &[Point]| {
+        let ends = pack_of(one.last()).zip(pack_of(other.first()));
+        ends.is_some_and(|(last, first)| descends_from(last, first, catalog))
+    };
+    let is_later = |one: &[Point], other: &[Point]| has_seen(one, other) && !has_seen(other, one);
+    // A history whose first session has missed the newest packs soon sees them, unless it ends before. So where the labels say
+    // nothing, its last stamp is more reliable than its first.
     histories.sort_by_key(|points| points.iter().map(|point| point.stamp).max());
-    let true_order = || histories.iter().copied().flatten().map(Point::moment);
+    for index in 1..histories.len() {
+        if let Some(place) = histories[..index].iter().position(|other| is_later(other, &histories[index])) {
+            histories[place..=index].rotate_right(1);
+        }
+    }
+}
+
+/// The moments as they would be if each session had seen all earlier points. The sorted `histories` give the order of some of them.
+pub(crate) fn restamped(moments: &[Moment], histories: &[Vec<Point>]) -> Vec<Moment> {
+    let true_order = || histories.iter().flatten().map(Point::moment);
     let places: BTreeSet<Moment> = true_order().collect();
     let replacements: BTreeMap<Moment, Moment> = places.into_iter().zip(true_order()).collect();
     let ordered: Vec<Moment> = moments.iter().map(|moment| *replacements.get(moment).unwrap_or(moment)).collect();

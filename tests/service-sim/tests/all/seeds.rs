@@ -44,6 +44,26 @@ fn seeds_with_rare_orders_keep_all_promises() {
     assert_no_violation(Subject::Backup, &(561..562));
 }
 
+/// `--at` names a point whose pack is damaged or unreadable, in some of them after a jump of the clock.
+#[test]
+fn no_older_point_stands_in_for_a_lost_one() {
+    for seed in [1257, 2328, 2421, 2822] {
+        assert_no_violation(Subject::Backup, &(seed..seed + 1));
+    }
+}
+
+/// After a cold copy is put back, a short history never sees the last packs of the one before, whose clock was ahead.
+#[test]
+fn short_histories_keep_their_order() {
+    assert_no_violation(Subject::Backup, &(1356..1357));
+}
+
+/// The clock is set back, and corrected in part while no archiver runs.
+#[test]
+fn an_outage_does_not_pass_for_a_corrected_clock() {
+    assert_no_violation(Subject::Backup, &(1648..1649));
+}
+
 /// The catalogue relies on this one.
 #[test]
 #[ignore = "slow"]

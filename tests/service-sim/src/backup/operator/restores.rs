@@ -7,7 +7,7 @@ use crate::backup::clients::{PREFIXES, namespace_names};
 use crate::backup::judge::{KnownPoint, Restored, Scene, audit, difference};
 use crate::store::{Cluster, Entry, Keys, connect};
 use crate::world::{Moment, Shared, seconds};
-use archive::Reader;
+use archive::{Reader, time_text};
 use bytes::Bytes;
 use etcd_front::{Name, Namespaces, Recipient};
 use restore::{Backup, Error, Restore};
@@ -138,6 +138,13 @@ impl Job<'_> {
                 Some(Err(Error::OtherPointUnfinished { point_ms })) => at = At::Exactly(point_ms),
                 Some(Err(error)) if has_changed => return world.violate("P45: an error tells the way on", error),
                 Some(Err(error)) if is_passing(&error) => {}
+                // A whole restore that has begun names its own point when it is given another.
+                Some(Err(error)) if begun_ms.is_some() && matches!(at, At::Last) && asks_to_choose(&error) => {
+                    audit(self.scene).await;
+                    let is_named = |point: &&KnownPoint| error.to_string().contains(&time_text(point.time_ms));
+                    let named_ms = self.scene.points.lock().present().find(is_named).map(|point| point.time_ms);
+                    at = named_ms.map_or(at, At::Exactly);
+                }
                 Some(Err(error)) => return self.judge_refusal(&error, at, begun_ms).await,
             }
             sleep(world.time_up_to(PAUSE_MAX)).await;
@@ -250,6 +257,10 @@ fn is_passing(error: &Error) -> bool {
     ) || error.to_string().contains("because can't read")
 }
 
+fn asks_to_choose(error: &Error) -> bool {
+    error.to_string().contains("several points may be the newest")
+}
+
 async fn restore(scene: &Scene) {
     let world = &scene.world;
     let what = match world.between(0, 6) {
@@ -283,6 +294,7 @@ async fn check(scene: &Scene) {
         let reader = Reader::open(bucket::target(world, bucket, plan, false)).await?;
         let findings = reader.check().await?.text();
         let lacking = reader.restorable().await?.iter().any(|(_, is_whole)| !is_whole);
+        let findings = findings.or_else(|| reader.findings().text());
         Ok::<_, archive::Error>(findings.or(lacking.then(|| "a block of a point is missing".to_owned())))
     };
     if let Some(message) = checked.await.unwrap_or_else(|error| Some(error.to_string())) {
