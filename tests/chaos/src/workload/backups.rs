@@ -237,9 +237,10 @@ impl BackupWorkload {
     async fn restore_points(&self) -> Result<String, String> {
         self.records().violation.clone().map_or(Ok(()), Err)?;
         let failed = |error: archive::Error| format!("the backup can't be read: {error}");
+        // Before the listing, because an archiver that is told to stop may write one more point.
+        let mut points = Vec::from_iter(self.records().points.clone());
         let reader = Reader::open(self.target()).await.map_err(failed)?;
         reader.check().await.map_err(failed)?.text().map_or(Ok(()), Err)?;
-        let mut points = Vec::from_iter(self.records().points.clone());
         let (last, restorable) = (points.pop(), reader.restorable().await.map_err(failed)?);
         let restorable: BTreeMap<u64, bool> =
             restorable.into_iter().map(|(moment, is_whole)| (moment.time_ms, is_whole)).collect();
