@@ -131,7 +131,8 @@ fn status_claims_nothing_that_no_server_has_said() -> Result<()> {
     run_refused(&[nodes[0].grpc.clone()], "status --timeout 1s", UNAVAILABLE, &["viewleader"])?;
 
     nodes.iter().try_for_each(|node| signal(node.pid, "STOP"))?;
-    let _viewleader = Server::start(&viewleader, &leaders, &[])?;
+    // The leader waits only for one timeout. With the default, that may be over before the first `status` has its answer.
+    let _viewleader = Server::start(&viewleader, &leaders, &[("DHT_NODE_TIMEOUT", "1m")])?;
     let waiting = await_verdict(&leaders, "Waiting for the storage nodes to report.");
     nodes.iter().try_for_each(|node| signal(node.pid, "CONT"))?;
     ensure!(waiting?["whole"] == false);
