@@ -189,9 +189,13 @@ pub fn time_text(time_ms: u64) -> String {
 mod tests {
     use super::*;
 
+    fn moment(time_s: u64, uptime_s: u64, set_back_s: u64) -> Moment {
+        Moment { stamp: (time_s + set_back_s) * 1000, time_ms: time_s * 1000, uptime_ms: uptime_s * 1000 }
+    }
+
     /// A point every 10 s, from the true second 10,000 to 11,000. From 10,300 to 10,400, the wall clock is off by `wrong_by_s`.
     fn moments(wrong_by_s: i64) -> Vec<Moment> {
-        let moment = |true_s: u64| {
+        let at = |true_s: u64| {
             let error_s = if (10_300..10_400).contains(&true_s) { wrong_by_s } else { 0 };
             let time_ms = true_s.saturating_add_signed(error_s) * 1000;
             // The stamp follows the wall clock ahead, and never back.
@@ -199,7 +203,7 @@ mod tests {
             let stamp = true_s + if has_jumped_ahead { wrong_by_s.unsigned_abs() } else { 0 };
             Moment { stamp: stamp * 1000, time_ms, uptime_ms: (true_s - 10_000) * 1000 }
         };
-        (10_000..11_000).step_by(10).map(moment).collect()
+        (10_000..11_000).step_by(10).map(at).collect()
     }
 
     #[test]
@@ -212,11 +216,6 @@ mod tests {
     /// A second archiver has written one point at 10,402, and a late listing hid the last 20 seconds from it.
     #[test]
     fn a_late_listing_does_not_look_like_a_clock_that_was_set_back() {
-        let moment = |time_s: u64, uptime_s: u64, set_back_s: u64| Moment {
-            stamp: (time_s + set_back_s) * 1000,
-            time_ms: time_s * 1000,
-            uptime_ms: uptime_s * 1000,
-        };
         let before_the_true_jump = moment(10_340, 340, 0);
         let misdated = moment(10_250, 350, 100);
         let corrected = [moment(10_400, 400, 100), moment(10_402, 380, 100), moment(10_410, 410, 100)];
@@ -228,11 +227,6 @@ mod tests {
     /// The clock is set back by 90 s. No archiver runs for 40 s, and meanwhile the clock is corrected by only 50 s.
     #[test]
     fn the_operator_chooses_if_an_outage_may_hide_a_clock_that_is_behind() {
-        let moment = |time_s: u64, uptime_s: u64, set_back_s: u64| Moment {
-            stamp: (time_s + set_back_s) * 1000,
-            time_ms: time_s * 1000,
-            uptime_ms: uptime_s * 1000,
-        };
         let check = |newest: Moment| {
             let moments = [moment(10_180, 180, 0), moment(10_091, 181, 90), moment(10_182, 182, 90), newest];
             check_clock_was_corrected(&moments, 10_183_000, 10_182_000)
