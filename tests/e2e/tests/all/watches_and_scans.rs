@@ -346,7 +346,7 @@ async fn expire(playground: &Playground) -> Result<()> {
     let ttl = Duration::from_millis(1_500);
     let keys: Vec<String> = (0..60).map(|number| format!("t-{number}")).collect();
     let mut acknowledged = BTreeMap::new();
-    client.put_with_ttl("t-stays", "x", Duration::from_millis(300), Condition::None, None).await?;
+    client.put_with_ttl("t-stays", "x", ttl, Condition::None, None).await?;
     client.put("t-stays", "y", Condition::None).await?;
     for key in &keys {
         let sent = Instant::now();
