@@ -52,7 +52,7 @@ impl Moment {
     }
 
     /// Whether both dates can be right: between the two moments, the wall clock was not set back, or was also set forward as much.
-    fn fits_before(self, later: Moment) -> bool {
+    pub(crate) fn fits_before(self, later: Moment) -> bool {
         let was_set_back = later.set_back_ms() > self.set_back_ms() + CLOCKS_AGREE_MS;
         !was_set_back || self.offset_ms() <= later.offset_ms() + CLOCKS_AGREE_MS
     }

@@ -46,17 +46,17 @@ pub(crate) fn is_certainly_before(earlier: &Point, later: &Point, catalog: &Cata
     let (Some(earlier_pack), Some(later_pack)) = (first_pack(earlier.chain), first_pack(later.chain)) else {
         return false;
     };
-    let has_seen_it = pack::is_merged(later_pack.name()) || descends_from(later_pack, earlier_pack, catalog);
+    let has_seen_it = pack::is_merged(later_pack.name()) || descends_from(later_pack, earlier_pack, 0, catalog);
     has_seen_it && history.first_moment(later.chain).is_some_and(|first| earlier.stamp < first.stamp)
 }
 
 /// Whether the labels lead from one pack back to another. Stamps alone don't show that: a wall clock that was ahead has raised them.
-/// They decide only where a pack between the two is lost.
-fn descends_from(pack: &Pack, ancestor: &Pack, catalog: &Catalog) -> bool {
+/// They decide only where a pack between the two is lost. Of a merged ancestor, only the parts from `stamp_min` on count.
+fn descends_from(pack: &Pack, ancestor: &Pack, stamp_min: u64, catalog: &Catalog) -> bool {
     let mut links = pack.label.follows.clone();
     let mut visited = BTreeSet::new();
     while let Some((stamp, name)) = links.pop() {
-        if stamp < ancestor.label.span.0 {
+        if stamp < stamp_min.max(ancestor.label.span.0) {
             continue;
         }
         let merged = || catalog.packs.values().find(|it| pack::is_merged(it.name()) && it.label.covers(stamp));
@@ -74,20 +74,28 @@ fn descends_from(pack: &Pack, ancestor: &Pack, catalog: &Catalog) -> bool {
 
 /// Sorts histories in the order in which they were written. A history comes after each one that it has seen, and that has not seen it.
 pub(crate) fn sort_histories(histories: &mut [Vec<Point>], catalog: &Catalog, history: &History) {
-    let pack_of = |point: Option<&Point>| history.points.get(&point?.time_ms).map(|(_, location)| &location.pack);
+    let find = |point: Option<&Point>| history.points.get(&point?.time_ms);
     let has_seen = |one: &[Point], other: &[Point]| {
-        let ends = pack_of(one.last()).zip(pack_of(other.first()));
-        ends.is_some_and(|(last, first)| descends_from(last, first, catalog))
+        let ends = find(one.last()).zip(find(other.first()));
+        ends.is_some_and(|((_, last), (began, first))| descends_from(&last.pack, &first.pack, began.stamp, catalog))
     };
     let is_later = |one: &[Point], other: &[Point]| has_seen(one, other) && !has_seen(other, one);
     // A history whose first session has missed the newest packs soon sees them, unless it ends before. So where the labels say
     // nothing, its last stamp is more reliable than its first.
-    histories.sort_by_key(|points| points.iter().map(|point| point.stamp).max());
+    let newest = history.moments().last().copied().unwrap_or_default();
+    histories.sort_by_key(|points| last_reliable_stamp(points, newest));
     for index in 1..histories.len() {
         if let Some(place) = histories[..index].iter().position(|other| is_later(other, &histories[index])) {
             histories[place..=index].rotate_right(1);
         }
     }
+}
+
+/// A wall clock that was ahead has raised the stamps of its points, perhaps past all those of the next history. So these points count
+/// only if there are no others.
+fn last_reliable_stamp(points: &[Point], newest: Moment) -> Option<u64> {
+    let last = points.iter().max_by_key(|point| (point.moment().fits_before(newest), point.stamp));
+    last.map(|point| point.stamp)
 }
 
 /// The moments as they would be if each session had seen all earlier points. The sorted `histories` give the order of some of them.
@@ -125,4 +133,39 @@ pub(crate) fn have_same_keys(one: Moment, other: Moment, histories: &[Vec<Point>
 fn progress(point: &Point) -> (u64, u128, u64) {
     let positions = point.positions.iter().map(|position| u128::from(position.reached)).sum();
     (point.recovered_at, positions, point.epoch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::block::Block;
+    use crate::pack::{Label, Origin, Seal, TRAILER_BYTES};
+    use types::{ClusterId, PartitionCount};
+
+    /// Adds a pack with one point, and returns that point. `follows` are the stamps of earlier packs.
+    fn add_point(catalog: &mut Catalog, chain: Chain, stamp: u64, follows: &[u64]) -> Point {
+        let point = Point { chain, ..Point::at(Moment::of_time(stamp)) };
+        let origin = Origin { archive: 1, cluster: ClusterId(1), partitions: PartitionCount::new(1).unwrap() };
+        let follows = follows.iter().map(|stamp| (*stamp, pack::new_name(*stamp, 0))).collect();
+        let label = Label { origin, span: (stamp, stamp), horizon: 0, follows, retention: None, replaces: Vec::new() };
+        let bytes = pack::encode(&label, vec![Block::of_points(chain, std::slice::from_ref(&point))], None, [0; 16]);
+
+        let name = pack::new_name(stamp, 0);
+        let trailer = &bytes[bytes.len() - TRAILER_BYTES as usize..];
+        let (seal, place) = Seal::of_trailer(&name, trailer, bytes.len() as u64, None).unwrap();
+        let index = place.within(&bytes, 0).unwrap().to_vec();
+        catalog.packs.insert(name, Arc::new(Pack::of_index(seal, place, index).unwrap()));
+        point
+    }
+
+    /// A late listing has hidden the last pack of the first history, and the wall clock was set back.
+    #[test]
+    fn a_history_comes_after_one_that_it_has_seen_although_its_stamps_end_first() {
+        let mut catalog = Catalog::default();
+        let first = vec![add_point(&mut catalog, 1, 10_000, &[]), add_point(&mut catalog, 1, 30_000, &[10_000])];
+        let second = vec![add_point(&mut catalog, 2, 11_000, &[10_000])];
+        let mut histories = [second.clone(), first.clone()];
+        sort_histories(&mut histories, &catalog, &History::of(&catalog, &BTreeSet::new()));
+        assert_eq!(histories, [first, second]);
+    }
 }

@@ -58,6 +58,12 @@ fn short_histories_keep_their_order() {
     assert_no_violation(Subject::Backup, &(1356..1357));
 }
 
+/// The same, after merges have erased which packs the short history has seen.
+#[test]
+fn merged_histories_keep_their_order() {
+    assert_no_violation(Subject::Backup, &(1766..1767));
+}
+
 /// The clock is set back, and corrected in part while no archiver runs.
 #[test]
 fn an_outage_does_not_pass_for_a_corrected_clock() {
