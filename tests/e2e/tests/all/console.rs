@@ -39,8 +39,8 @@ fn kill_and_restart(playground: &Playground) -> Result<()> {
     let sentence = format!("{} is dead. Nothing is lost.", node_name(&playground.leaders()?, &victim)?);
     playground.kill(&victim)?;
     let mut fastest = browser.await_text("#sentence", |text| text == sentence)?;
-    // Other tests may keep the machine busy for a moment.
-    for _ in 0..4 {
+    // The machine may be busy for a moment. After its third crash, the node would return as a sick one.
+    for _ in 0..2 {
         let command = browser.evaluate("document.querySelector('#command').textContent")?;
         let mut node = start(command.as_str().unwrap_or_default())?;
         browser.await_text("#sentence", |text| text == ALL_RIGHT)?;
