@@ -49,12 +49,13 @@ impl Reader {
         let mut moments = self.moments();
         let ends_of = |passes: &[Vec<Moment>]| Vec::from_iter(passes.iter().map(|near| near[near.len() - 1]));
         let ends = ends_of(&moment::passes(&moments, wanted_ms));
+        let mut histories = Vec::new();
         // The dates may go back only because the stamps are out of order.
         if ends.len() > 1 {
             let is_relevant =
                 |it: &Moment| ends.iter().any(|end| it.uptime_ms.abs_diff(end.uptime_ms) <= RECENT_UPTIME_MS);
             let relevant: Vec<Moment> = moments.iter().copied().filter(is_relevant).collect();
-            let mut histories = order::histories(self.points_at(&relevant).await?, &self.history());
+            histories = order::histories(self.points_at(&relevant).await?, &self.history());
             order::sort_histories(&mut histories, &self.catalog(), &self.history());
             moments = order::restamped(&moments, &histories);
             let passes = moment::passes(&moments, wanted_ms);
@@ -80,7 +81,9 @@ impl Reader {
         };
         let as_stamped = self.moments();
         if near_times(&moments) == near_times(&as_stamped) {
-            moment::check_clock_was_corrected(&as_stamped, wanted_ms, choice.time_ms).map_err(Error::Usage)?;
+            let have_same_keys = |one, other| order::have_same_keys(one, other, &histories);
+            moment::check_clock_was_corrected(&as_stamped, wanted_ms, choice.time_ms, have_same_keys)
+                .map_err(Error::Usage)?;
         }
         Ok(choice)
     }

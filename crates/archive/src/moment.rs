@@ -107,7 +107,12 @@ fn ambiguous(wanted_ms: u64, times: &str) -> String {
 ///
 /// # Errors
 /// If it may be. The error names the chosen point, and the last one before the clock fell behind.
-pub(crate) fn check_clock_was_corrected(moments: &[Moment], wanted_ms: u64, chosen_ms: u64) -> Result<(), String> {
+pub(crate) fn check_clock_was_corrected(
+    moments: &[Moment],
+    wanted_ms: u64,
+    chosen_ms: u64,
+    have_same_keys: impl Fn(Moment, Moment) -> bool,
+) -> Result<(), String> {
     let near = Vec::from_iter(moments.iter().copied().filter(|moment| moment.is_near(wanted_ms)));
     let (Some(place), Some(&newest)) = (near.iter().position(|it| it.time_ms == chosen_ms), moments.last()) else {
         return Ok(());
@@ -117,9 +122,16 @@ pub(crate) fn check_clock_was_corrected(moments: &[Moment], wanted_ms: u64, chos
         return Ok(());
     }
     let is_plausible = |moment: &&Moment| moment.fits_before(chosen) && moment.fits_before(newest);
-    let falls_behind_after =
-        |moment: &&Moment| before.iter().any(|later| later > *moment && !moment.fits_before(*later));
-    match before.iter().filter(is_plausible).rfind(falls_behind_after) {
+    // Where uptimes fall, a late listing has hidden points from a session. Offsets then differ although no clock has changed.
+    let is_in_order = |moment: &&Moment| {
+        let mut others = moments.iter().take_while(|other| **other < chosen);
+        others.all(|other| other.min(*moment).uptime_ms <= other.max(*moment).uptime_ms)
+    };
+    // Nothing confirms the order of two points with the same keys.
+    let falls_behind_after = |moment: &&Moment| {
+        before.iter().any(|later| later > *moment && !moment.fits_before(*later) && !have_same_keys(**moment, *later))
+    };
+    match before.iter().filter(is_plausible).filter(is_in_order).rfind(falls_behind_after) {
         Some(earlier) => {
             Err(ambiguous(wanted_ms, &format!("{}, {}", time_text(earlier.time_ms), time_text(chosen_ms))))
         }
@@ -229,7 +241,7 @@ mod tests {
     fn the_operator_chooses_if_an_outage_may_hide_a_clock_that_is_behind() {
         let check = |newest: Moment| {
             let moments = [moment(10_180, 180, 0), moment(10_091, 181, 90), moment(10_182, 182, 90), newest];
-            check_clock_was_corrected(&moments, 10_183_000, 10_182_000)
+            check_clock_was_corrected(&moments, 10_183_000, 10_182_000, |_, _| false)
         };
         let error = check(moment(10_300, 260, 90)).unwrap_err();
         assert!(error.contains(&format!("{}, {}", time_text(10_180_000), time_text(10_182_000))), "{error}");

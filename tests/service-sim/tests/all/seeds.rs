@@ -70,6 +70,14 @@ fn an_outage_does_not_pass_for_a_corrected_clock() {
     assert_no_violation(Subject::Backup, &(1648..1649));
 }
 
+/// Two sessions don't see each other's points, and the clock of one of them is ahead.
+#[test]
+fn a_late_listing_does_not_pass_for_a_clock_that_fell_behind() {
+    for seed in [126, 1125, 1255] {
+        assert_no_violation(Subject::Backup, &(seed..seed + 1));
+    }
+}
+
 /// The catalogue relies on this one.
 #[test]
 #[ignore = "slow"]
