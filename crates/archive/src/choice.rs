@@ -50,8 +50,8 @@ impl Reader {
         let ends_of = |passes: &[Vec<Moment>]| Vec::from_iter(passes.iter().map(|near| near[near.len() - 1]));
         let ends = ends_of(&moment::passes(&moments, wanted_ms));
         let mut histories = Vec::new();
-        // The dates may go back only because the stamps are out of order.
-        if ends.len() > 1 {
+        // Stamps that are out of order can make the dates go back, and can hide that they do.
+        if ends.len() > 1 || self.do_stamps_hide_a_pass(&moments, wanted_ms).await? {
             let is_relevant =
                 |it: &Moment| ends.iter().any(|end| it.uptime_ms.abs_diff(end.uptime_ms) <= RECENT_UPTIME_MS);
             let relevant: Vec<Moment> = moments.iter().copied().filter(is_relevant).collect();
@@ -86,6 +86,18 @@ impl Reader {
                 .map_err(Error::Usage)?;
         }
         Ok(choice)
+    }
+
+    /// Whether the dates pass the wanted time twice in the order of the positions. If two sessions have not seen each other, their
+    /// points alternate by their stamps, even if the clock was set back between them.
+    async fn do_stamps_hide_a_pass(&self, moments: &[Moment], wanted_ms: u64) -> Result<bool, Error> {
+        let near = Vec::from_iter(moments.iter().copied().filter(|moment| moment.is_near(wanted_ms)));
+        if near.is_sorted_by_key(|moment| moment.uptime_ms) {
+            return Ok(false);
+        }
+        let histories = order::histories(self.points_at(&near).await?, &self.history());
+        let mut by_position = histories.iter().map(|points| Vec::from_iter(points.iter().map(Point::moment)));
+        Ok(by_position.any(|moments| moment::passes(&moments, wanted_ms).len() > 1))
     }
 
     async fn newest(&self) -> Result<u64, Error> {

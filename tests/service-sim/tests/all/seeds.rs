@@ -78,6 +78,12 @@ fn a_late_listing_does_not_pass_for_a_clock_that_fell_behind() {
     }
 }
 
+/// A clock that was ahead is corrected. The next sessions don't see its points, and write others with the same dates.
+#[test]
+fn alternating_stamps_hide_no_clock_that_was_set_back() {
+    assert_no_violation(Subject::Backup, &(2706..2707));
+}
+
 /// The catalogue relies on this one.
 #[test]
 #[ignore = "slow"]
