@@ -154,15 +154,23 @@ fn has_few_packs(catalog: &Catalog) -> bool {
     catalog.packs.len() <= STRAY_PACKS_MAX && catalog.unreadable.is_empty()
 }
 
+/// Whether the catalog has the pack that [`Archiver::found`] writes.
+fn is_founded(catalog: &Catalog) -> bool {
+    catalog.packs.values().any(|pack| pack.entries.is_empty() && pack.label.follows.is_empty())
+}
+
 /// One stray pack may have all keys of a small cluster, and so a restorable point. But it names the pack before it.
 fn has_only_strays(reader: &Reader) -> bool {
     let (catalog, missing) = (reader.catalog(), reader.findings().missing);
-    let is_founded = catalog.packs.values().any(|pack| pack.entries.is_empty() && pack.label.follows.is_empty());
     let lacks_predecessor = |pack: &Arc<Pack>| pack.label.follows.iter().any(|(_, name)| missing.contains(name));
-    has_few_packs(&catalog) && !is_founded && catalog.in_order().first().is_some_and(lacks_predecessor)
+    has_few_packs(&catalog) && !is_founded(&catalog) && catalog.in_order().first().is_some_and(lacks_predecessor)
 }
 
 /// Whether the target is empty, or has only a few packs that make no point.
 async fn lacks_points(reader: &Reader) -> Result<bool, Error> {
-    Ok(has_few_packs(&reader.catalog()) && !reader.restorable().await?.iter().any(|(_, is_whole)| *is_whole))
+    if !has_few_packs(&reader.catalog()) || reader.restorable().await?.iter().any(|(_, is_whole)| *is_whole) {
+        return Ok(false);
+    }
+    // P67 (damage is healed): one damaged block can ruin all points of a young archive. It is still on the right disk.
+    Ok(!is_founded(&reader.catalog()) || reader.findings().damaged.is_empty())
 }
