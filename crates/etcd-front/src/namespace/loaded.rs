@@ -157,7 +157,7 @@ impl LoadedNamespace {
         if let Some(checkpoint) = self.upkeep.offer(before) {
             head.name_checkpoint(checkpoint);
         }
-        let proof = Proof { ticket: shared.ticket(), replaced: Some((before.version(), before.end)) };
+        let proof = Proof { ticket: shared.ticket(), replaced: before.stored().cloned() };
         let swap = shared.log.swap(head, draft.log.clone().into(), precedence);
         let swap = self.call(swap).await?;
         if matches!(swap, Swap::CheckpointLost) {
@@ -385,7 +385,7 @@ impl LoadedNamespace {
         }
         let head = known.head.clone();
         let mut state = known.state.clone();
-        let proof = known.proof;
+        let proof = known.proof.clone();
         let events_max = (PRUNED_EVENTS_MIN + 2 * written).min(64 * PRUNED_EVENTS_MIN);
         let prune = move || {
             if let Some((_, revision)) = due {

@@ -34,8 +34,9 @@ async fn current(shared: &Shared) -> Published {
     let head = shared.log.head().await.map_err(|error| Refusal::from(&error))?;
     shared.set_outage(Outage::CutOff, false);
     let is_current = |snapshot: &Snapshot| {
-        let Proof { ticket: own_ticket, replaced } = snapshot.proof;
-        snapshot.head == head || own_ticket > ticket || replaced == Some((head.version(), head.end))
+        let Proof { ticket: own_ticket, replaced } = &snapshot.proof;
+        let has_replaced = replaced.as_ref().is_some_and(|replaced| head.stored() == Some(replaced));
+        snapshot.head == head || *own_ticket > ticket || has_replaced
     };
     let catch_up = async {
         let mut published = shared.published.subscribe();

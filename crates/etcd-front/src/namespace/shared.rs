@@ -4,7 +4,8 @@ use super::lease_time::LeaseTime;
 use super::memory::Claim;
 use crate::machine::{Draft, State};
 use crate::refusal::Refusal;
-use crate::storage::{Credential, Error, Head, Log, Position};
+use crate::storage::{Credential, Error, Head, Log};
+use client::Found;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -33,12 +34,12 @@ pub(crate) struct Snapshot {
 }
 
 /// P49 (revoked): shows how new a snapshot is. A higher version doesn't, because it may belong to writes that the store has lost.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Proof {
     /// The [`Shared::ticket`] from before the call that has read or written its head.
     pub(super) ticket: u64,
-    /// If this front has committed it: the version and the end of the head that it has replaced.
-    pub(super) replaced: Option<(u64, Position)>,
+    /// If this front has committed it: the head that it has replaced, as that was stored.
+    pub(super) replaced: Option<Found>,
 }
 
 /// What a front keeps of a namespace even while the namespace is not loaded.

@@ -241,6 +241,10 @@ impl Head {
         serde_json::to_vec(self).expect("a head has only numbers and text").into()
     }
 
+    pub(crate) fn stored(&self) -> Option<&Found> {
+        self.stored.as_ref()
+    }
+
     /// The store's version of the key. P49 (revoked): it is only a hint, because a store that has lost writes uses versions again.
     pub(crate) fn version(&self) -> u64 {
         self.stored.as_ref().map_or(0, |stored| stored.version.0)

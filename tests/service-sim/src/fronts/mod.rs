@@ -17,6 +17,8 @@ mod locks;
 mod lost_checkpoints;
 mod operator;
 mod registers;
+#[cfg(test)]
+mod reused_versions;
 mod session;
 mod stage;
 mod truth;

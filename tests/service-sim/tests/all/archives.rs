@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use store::Store;
 use tokio::time::sleep;
 use types::{Condition, PartitionId};
 
@@ -74,7 +75,10 @@ impl Memory {
 
 /// Follows a cluster that gets `keys` values of `bytes` each in every one of `rounds`.
 async fn follow(target: Target, partitions: u32, rounds: usize, keys: usize, bytes: usize) -> Result<(), Error> {
-    let store = service_sim::healthy_store(partitions);
+    follow_store(&service_sim::healthy_store(partitions), target, rounds, keys, bytes).await
+}
+
+async fn follow_store(store: &Store, target: Target, rounds: usize, keys: usize, bytes: usize) -> Result<(), Error> {
     let archiver = Archiver {
         store: store.clone(),
         target,
@@ -82,7 +86,7 @@ async fn follow(target: Target, partitions: u32, rounds: usize, keys: usize, byt
         keep: None,
         keep_by_default: Duration::from_secs(86_400),
         every: Duration::from_secs(5),
-        read_back_every: None,
+        read_back_every: Some(Duration::from_secs(86_400)),
         progress: Default::default(),
     };
     let mut progress = archiver.progress.subscribe();
@@ -144,4 +148,27 @@ async fn a_damaged_or_missing_object_is_named() {
     }
     assert!(matches!(Reader::open(memory.target(None)).await, Err(Error::KeyNeeded)));
     assert!(matches!(Reader::open(memory.target(Some(8))).await, Err(Error::WrongKey)));
+}
+
+/// P67 (damage is healed). A few packs without a restorable point are also what lies below an unmounted volume.
+#[tokio::test(start_paused = true)]
+async fn an_archive_of_any_age_is_healed() {
+    for rounds in 1..4 {
+        let (memory, store) = (Arc::new(Memory::default()), service_sim::healthy_store(1));
+        store.put("cold".into(), "never-changes".into(), Condition::None).await.unwrap();
+        follow_store(&store, memory.target(None), rounds, 0, 0).await.unwrap();
+        let mut damaged = 0;
+        for name in memory.list().await.unwrap().into_keys() {
+            let mut bytes = memory.get(&name).unwrap().to_vec();
+            let Some(at) = bytes.windows(13).position(|value| value == b"never-changes") else { continue };
+            bytes[at] ^= 1;
+            memory.set(&name, Some(bytes.into()));
+            damaged += 1;
+        }
+        assert_eq!(damaged, 1);
+
+        follow_store(&store, memory.target(None), 3, 0, 0).await.unwrap();
+        let reader = Reader::open(memory.target(None)).await.unwrap();
+        assert_eq!(count_keys(&reader, reader.moments().last().unwrap().time_ms, "").await.unwrap(), 1);
+    }
 }

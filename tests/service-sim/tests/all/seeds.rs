@@ -84,6 +84,14 @@ fn alternating_stamps_hide_no_clock_that_was_set_back() {
     assert_no_violation(Subject::Backup, &(2706..2707));
 }
 
+/// A recovery loses a revocation, and the next head gets the version that the revocation had.
+#[test]
+fn credentials_that_come_back_work() {
+    for seed in [715, 1151] {
+        assert_no_violation(Subject::Fronts, &(seed..seed + 1));
+    }
+}
+
 /// The catalogue relies on this one.
 #[test]
 #[ignore = "slow"]
