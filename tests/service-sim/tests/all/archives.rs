@@ -14,6 +14,8 @@ use types::{Condition, PartitionId};
 
 /// 2 Mbit/s.
 const BYTES_PER_MILLISECOND: u64 = 250;
+const READ_BACK_EVERY: Duration = Duration::from_secs(30);
+const COLD_VALUE: &[u8] = b"never-changes";
 
 #[derive(Default)]
 struct Memory {
@@ -66,6 +68,16 @@ impl Memory {
         Target::of_objects("memory".to_owned(), self.clone(), key.and_then(|key| Key::new(&[key; 32]).ok()), 1 << 20)
     }
 
+    /// The name of the pack with [`COLD_VALUE`], its bytes, and the value's offset.
+    fn cold_pack(&self) -> (String, Vec<u8>, usize) {
+        let objects = self.objects.lock().expect("no test panics here");
+        let with_value = |(name, bytes): (&String, &Bytes)| {
+            let at = bytes.windows(COLD_VALUE.len()).position(|value| value == COLD_VALUE)?;
+            Some((name.clone(), bytes.to_vec(), at))
+        };
+        objects.iter().find_map(with_value).expect("it was archived")
+    }
+
     /// The number of reads since the last call, and their size.
     fn take_reads(&self) -> (usize, u64) {
         let reads = std::mem::take(&mut *self.reads.lock().expect("no test panics here"));
@@ -73,22 +85,23 @@ impl Memory {
     }
 }
 
-/// Follows a cluster that gets `keys` values of `bytes` each in every one of `rounds`.
-async fn follow(target: Target, partitions: u32, rounds: usize, keys: usize, bytes: usize) -> Result<(), Error> {
-    follow_store(&service_sim::healthy_store(partitions), target, rounds, keys, bytes).await
-}
-
-async fn follow_store(store: &Store, target: Target, rounds: usize, keys: usize, bytes: usize) -> Result<(), Error> {
-    let archiver = Archiver {
+fn archiver(store: &Store, target: Target) -> Archiver {
+    Archiver {
         store: store.clone(),
         target,
         setup: |_| async { Ok(String::new()) }.boxed_local(),
         keep: None,
         keep_by_default: Duration::from_secs(86_400),
         every: Duration::from_secs(5),
-        read_back_every: Some(Duration::from_secs(86_400)),
+        read_back_every: Some(READ_BACK_EVERY),
         progress: Default::default(),
-    };
+    }
+}
+
+/// Follows a cluster that gets `keys` values of `bytes` each in every one of `rounds`.
+async fn follow(target: Target, partitions: u32, rounds: usize, keys: usize, bytes: usize) -> Result<(), Error> {
+    let store = service_sim::healthy_store(partitions);
+    let archiver = archiver(&store, target);
     let mut progress = archiver.progress.subscribe();
     let write = async {
         for round in 0..rounds {
@@ -150,25 +163,65 @@ async fn a_damaged_or_missing_object_is_named() {
     assert!(matches!(Reader::open(memory.target(Some(8))).await, Err(Error::WrongKey)));
 }
 
+/// P68 (a local trouble stays local). No name tells of a missing pack, but the label of the next one does.
+#[tokio::test(start_paused = true)]
+async fn the_point_before_a_missing_pack_is_taken_only_by_its_exact_time() {
+    let memory = Arc::new(Memory::default());
+    follow(memory.target(None), 2, 8, 2, 10).await.unwrap();
+    let all = Reader::open(memory.target(None)).await.unwrap().moments();
+    let name = memory.list().await.unwrap().into_keys().filter(|name| name.ends_with(".pack")).nth(4).unwrap();
+    memory.set(&name, None);
+
+    let reader = Reader::open(memory.target(None)).await.unwrap();
+    let lost = all.iter().position(|moment| !reader.moments().contains(moment)).unwrap();
+    let refusal = reader.choose(Some(all[lost].time_ms)).await.err();
+    assert!(matches!(&refusal, Some(Error::Usage(why)) if why.contains(&name)), "{refusal:?}");
+    let before_ms = all[lost - 1].time_ms;
+    assert_eq!(reader.choose(Some(before_ms)).await.unwrap().point.time_ms, before_ms);
+}
+
+async fn cold_store() -> Store {
+    let store = service_sim::healthy_store(1);
+    store.put("cold".into(), COLD_VALUE.into(), Condition::None).await.expect("it is healthy");
+    store
+}
+
+async fn count_newest_keys(memory: &Arc<Memory>) -> Result<usize, Error> {
+    let reader = Reader::open(memory.target(None)).await?;
+    count_keys(&reader, reader.choose(None).await?.point.time_ms, "").await
+}
+
 /// P67 (damage is healed). A few packs without a restorable point are also what lies below an unmounted volume.
 #[tokio::test(start_paused = true)]
 async fn an_archive_of_any_age_is_healed() {
-    for rounds in 1..4 {
-        let (memory, store) = (Arc::new(Memory::default()), service_sim::healthy_store(1));
-        store.put("cold".into(), "never-changes".into(), Condition::None).await.unwrap();
-        follow_store(&store, memory.target(None), rounds, 0, 0).await.unwrap();
-        let mut damaged = 0;
-        for name in memory.list().await.unwrap().into_keys() {
-            let mut bytes = memory.get(&name).unwrap().to_vec();
-            let Some(at) = bytes.windows(13).position(|value| value == b"never-changes") else { continue };
+    for seconds in [0, 2, 7, 12] {
+        let (memory, store) = (Arc::new(Memory::default()), cold_store().await);
+        archiver(&store, memory.target(None)).follow(sleep(Duration::from_secs(seconds))).await.unwrap();
+        let (name, mut bytes, at) = memory.cold_pack();
+        bytes[at] ^= 1;
+        memory.set(&name, Some(bytes.into()));
+        assert!(count_newest_keys(&memory).await.is_err());
+
+        archiver(&store, memory.target(None)).follow(sleep(READ_BACK_EVERY)).await.unwrap();
+        assert_eq!(count_newest_keys(&memory).await.unwrap(), 1, "after {seconds} s");
+    }
+}
+
+/// P67 (damage is healed), in the blocks of a pack and in its index.
+#[tokio::test(start_paused = true)]
+async fn damage_is_healed_while_the_archiver_runs() {
+    const PLACES: usize = 20;
+    for place in 0..PLACES {
+        let (memory, store) = (Arc::new(Memory::default()), cold_store().await);
+        let damage = async {
+            sleep(READ_BACK_EVERY / 2).await;
+            let (name, mut bytes, _) = memory.cold_pack();
+            let at = bytes.len() * place / PLACES;
             bytes[at] ^= 1;
             memory.set(&name, Some(bytes.into()));
-            damaged += 1;
-        }
-        assert_eq!(damaged, 1);
-
-        follow_store(&store, memory.target(None), 3, 0, 0).await.unwrap();
-        let reader = Reader::open(memory.target(None)).await.unwrap();
-        assert_eq!(count_keys(&reader, reader.moments().last().unwrap().time_ms, "").await.unwrap(), 1);
+            sleep(READ_BACK_EVERY).await;
+        };
+        archiver(&store, memory.target(None)).follow(damage).await.unwrap();
+        assert_eq!(count_newest_keys(&memory).await.unwrap(), 1, "place {place}");
     }
 }
