@@ -8,7 +8,7 @@
 //! 1. A new node joins the group that it helps most. Of equals, that is the largest.
 //! 2. A group that is too small merges with another one.
 //! 3. A group that has reached twice the size splits.
-//! 4. If the overload is too high, nodes change groups. If that is not enough, there are fewer groups.
+//! 4. If the overload is too high, nodes change groups. If that is not enough, there are fewer groups, or all are dealt anew.
 //! 5. Groups get larger than their limit only if the sizes of the zones demand it. Unequal weights are no such reason.
 
 use crate::zones;
@@ -57,12 +57,20 @@ pub(super) fn regroup(
 ) -> Vec<Vec<usize>> {
     let mut unsplit = Grouping::continuing(members, shape, before);
     let mut split = unsplit.clone();
+    if split.make_small() {
+        return split.groups;
+    }
+    // Trades never add a group. Two full ones may have no way to be even, although three of the same nodes are.
+    let mut anew = Grouping::continuing(members, shape, vec![unsplit.groups.concat()]);
+    if anew.make_small() && anew.largest() <= shape.most() {
+        return anew.groups;
+    }
     // Rounding must not justify large groups either, so this check sets the number of partitions to 0.
     let zones_allow_it = || {
         let mut equal = Grouping::continuing(if_equal, Shape { partitions: 0, ..shape }, Vec::new());
         equal.make_small() && equal.largest() <= shape.most()
     };
-    if split.make_small() || zones_allow_it() {
+    if zones_allow_it() {
         return split.groups;
     }
     split.even_out(usize::MAX);
