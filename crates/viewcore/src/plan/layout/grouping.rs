@@ -8,8 +8,8 @@
 //! 1. A new node joins the group that it helps most. Of equals, that is the largest.
 //! 2. A group that is too small merges with another one.
 //! 3. A group that has reached twice the size splits.
-//! 4. If the overload is too high, nodes change groups. If that is not enough, there are fewer groups, or all are dealt anew.
-//! 5. Groups get larger than their limit only if the sizes of the zones demand it. Unequal weights are no such reason.
+//! 4. If the overload is too high, nodes change groups. If that is not enough, there are fewer groups.
+//! 5. If that fails too and the zones differ in size, groups get larger than their limit. In similar zones, the overload stays.
 
 use crate::zones;
 
@@ -21,8 +21,10 @@ const ROUNDED_FROM: f64 = 5.0;
 const OVERLOAD_GOAL: f64 = 1.08;
 /// A node changes its group only if that reduces the waste by more than this part of an average node's share.
 const GAIN_MIN: f64 = 0.05;
-/// Bounds the time of the search: how many nodes it may examine.
+/// Bounds the time of a search: how many nodes it may examine.
 const EFFORT_MAX: usize = 4_000_000;
+/// How often a search may start from the result of the last one.
+const REPEATS_MAX: usize = 5;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct Member {
@@ -47,35 +49,45 @@ impl Shape {
     }
 }
 
-/// Continues from the groups `before`, in which new members are missing. Groups are lists of indexes of `members`. `if_equal` are
-/// the members as they would be with equal weights.
-pub(super) fn regroup(
-    members: &[Member],
-    if_equal: &[Member],
-    shape: Shape,
-    before: Vec<Vec<usize>>,
-) -> Vec<Vec<usize>> {
+/// Continues from the groups `before`, in which new members are missing. Groups are lists of indexes of `members`, and are in
+/// the order of their lowest index.
+pub(super) fn regroup(members: &[Member], shape: Shape, before: Vec<Vec<usize>>) -> Vec<Vec<usize>> {
+    let mut groups = search(members, shape, before);
+    // The next leader searches again, from these groups in sorted order. It must find no others, or it would move data.
+    for _ in 0..REPEATS_MAX {
+        let again = search(members, shape, sorted(&groups));
+        if sorted(&again) == sorted(&groups) {
+            break;
+        }
+        groups = again;
+    }
+    groups.sort_by_key(|group| group.iter().min().copied());
+    groups
+}
+
+fn sorted(groups: &[Vec<usize>]) -> Vec<Vec<usize>> {
+    let mut groups = groups.to_vec();
+    groups.iter_mut().for_each(|group| group.sort_unstable());
+    groups.sort_unstable();
+    groups
+}
+
+fn search(members: &[Member], shape: Shape, before: Vec<Vec<usize>>) -> Vec<Vec<usize>> {
     let mut unsplit = Grouping::continuing(members, shape, before);
     let mut split = unsplit.clone();
-    if split.make_small() {
-        return split.groups;
-    }
-    // Trades never add a group. Two full ones may have no way to be even, although three of the same nodes are.
-    let mut anew = Grouping::continuing(members, shape, vec![unsplit.groups.concat()]);
-    if anew.make_small() && anew.largest() <= shape.most() {
-        return anew.groups;
-    }
-    // Rounding must not justify large groups either, so this check sets the number of partitions to 0.
-    let zones_allow_it = || {
-        let mut equal = Grouping::continuing(if_equal, Shape { partitions: 0, ..shape }, Vec::new());
-        equal.make_small() && equal.largest() <= shape.most()
-    };
-    if zones_allow_it() {
+    if split.make_small() || have_similar_zones(members) {
         return split.groups;
     }
     split.even_out(usize::MAX);
     unsplit.even_out(usize::MAX);
     if split.largest() < unsplit.largest() { split.groups } else { unsplit.groups }
+}
+
+/// Whether the largest zone exceeds the smallest one by at most one node, or by at most a quarter.
+fn have_similar_zones(members: &[Member]) -> bool {
+    let sizes = zones::sizes(members.iter().map(|member| member.zone));
+    let smallest = sizes.iter().copied().filter(|size| *size > 0).min().unwrap_or(0);
+    sizes.iter().all(|size| *size <= smallest + (smallest / 4).max(1))
 }
 
 /// How many partitions each group gets.
@@ -188,7 +200,9 @@ impl<'a> Grouping<'a> {
         if self.groups.len() == 1 || self.whole == 0.0 {
             return true;
         }
-        let capacities = Vec::from_iter(self.groups.iter().map(|group| self.measure(group).capacity));
+        // In their final order, which decides who gets the partitions that rounding leaves over.
+        let groups = sorted(&self.groups);
+        let capacities = Vec::from_iter(groups.iter().map(|group| self.measure(group).capacity));
         let is_bearable = |((group, capacity), quota): ((&Vec<usize>, &f64), usize)| {
             let load = |share: f64| (share * quota as f64 / capacity - 1e-6).ceil();
             let load_max =
@@ -197,7 +211,7 @@ impl<'a> Grouping<'a> {
         };
         capacities.iter().all(|capacity| *capacity > 0.0)
             && self.whole <= (overload + 1e-6) * capacities.iter().sum::<f64>()
-            && self.groups.iter().zip(&capacities).zip(apportion(self.shape.partitions, &capacities)).all(is_bearable)
+            && groups.iter().zip(&capacities).zip(apportion(self.shape.partitions, &capacities)).all(is_bearable)
     }
 
     /// Adds nodes to the group whose waste grows least, if possible to one that stays within `most`. Of equals, the one whose
@@ -323,5 +337,60 @@ impl<'a> Grouping<'a> {
     fn offers(&self, group: &[usize]) -> Vec<Option<usize>> {
         let is_newest = |nth: &usize| group[nth + 1..].iter().all(|it| self.members[*it] != self.members[group[*nth]]);
         (0..group.len()).filter(is_newest).map(|nth| Some(group[nth])).chain([None]).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::weighted_shares::{WeightedNode, fill};
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    const SHAPE: Shape = Shape { partitions: 256, replicas: 3, per_zone: 1, least: 6 };
+
+    /// The first three nodes are in the three zones.
+    fn members(nodes: &[(usize, u32)]) -> Vec<Member> {
+        let node = |(place, &(zone, weight))| WeightedNode { zone: if place < 3 { place } else { zone }, weight };
+        let nodes = Vec::from_iter(nodes.iter().enumerate().map(node));
+        let shares = fill(&nodes, 3.0 * 256.0, &vec![256.0; nodes.len()], &[256.0; 3]);
+        nodes.iter().zip(shares).map(|(node, share)| Member { zone: node.zone, share }).collect()
+    }
+
+    fn is_even(members: &[Member], groups: &[Vec<usize>]) -> bool {
+        Grouping { groups: groups.to_vec(), ..Grouping::continuing(members, SHAPE, Vec::new()) }.is_within(OVERLOAD_MAX)
+    }
+
+    fn node() -> impl Strategy<Value = (usize, u32)> {
+        (prop_oneof![2 => Just(0usize), 1 => Just(1), 1 => Just(2)], prop_oneof![Just(100u32), 50u32..=200])
+    }
+
+    proptest! {
+        // Without replicas to place, there is time for the cases that are one in thousands.
+        #![proptest_config(ProptestConfig { cases: 4_000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn growing_groups_are_even_and_the_next_leader_keeps_them(nodes in proptest::collection::vec(node(), 12..45)) {
+            let mut groups = Vec::new();
+            for count in [nodes.len() - 6, nodes.len() - 3, nodes.len()] {
+                let members = members(&nodes[..count]);
+                groups = regroup(&members, SHAPE, groups);
+                prop_assert!(is_even(&members, &groups), "{:?}", groups);
+                prop_assert_eq!(sorted(&regroup(&members, SHAPE, sorted(&groups))), sorted(&groups));
+            }
+        }
+    }
+
+    #[test]
+    fn a_heavy_node_enlarges_a_group_only_if_the_zones_differ() {
+        for (added_to_first_zone, is_small) in [(0, true), (2, true), (3, false)] {
+            let zones = (0..30).map(|place| place % 3).chain(vec![0; added_to_first_zone]);
+            let mut nodes = Vec::from_iter(zones.map(|zone| (zone, 100)));
+            nodes[1].1 = 5_000;
+            let members = members(&nodes);
+            let groups = regroup(&members, SHAPE, Vec::new());
+            assert_eq!(groups.iter().all(|group| group.len() <= SHAPE.most()), is_small, "{groups:?}");
+            assert_eq!(is_even(&members, &groups), !is_small, "{groups:?}");
+        }
     }
 }

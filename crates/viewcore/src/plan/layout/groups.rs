@@ -111,9 +111,9 @@ impl Groups {
         places: &[usize],
         shares: &[f64],
     ) -> (Vec<Member>, Vec<Vec<usize>>) {
-        let member = |place: usize, shares: &[f64]| Member { zone: problem.sites[place].zone, share: shares[place] };
+        let member = |place: usize| Member { zone: problem.sites[place].zone, share: shares[place] };
         let describe = |site: &Site| (site.id, site.weight, site.duty);
-        let now = Vec::from_iter(places.iter().map(|place| (describe(&problem.sites[*place]), member(*place, shares))));
+        let now = Vec::from_iter(places.iter().map(|place| (describe(&problem.sites[*place]), member(*place))));
         let indexes: BTreeMap<NodeId, usize> =
             now.iter().enumerate().map(|(index, ((id, ..), _))| (*id, index)).collect();
         let known = |nodes: &Vec<NodeId>| Vec::from_iter(nodes.iter().filter_map(|node| indexes.get(node).copied()));
@@ -125,10 +125,7 @@ impl Groups {
             groups = linked(problem, places);
         }
         let members = Vec::from_iter(now.iter().map(|(_, member)| *member));
-        let if_equal = problem.shares(shape.per_zone, |_| (1, u32::MAX));
-        let if_equal = Vec::from_iter(places.iter().map(|place| member(*place, &if_equal)));
-        groups = grouping::regroup(&members, &if_equal, shape, groups);
-        groups.sort_by_key(|group| group.iter().min().copied());
+        groups = grouping::regroup(&members, shape, groups);
         self.nodes =
             groups.iter().map(|group| group.iter().map(|index| problem.sites[places[*index]].id).collect()).collect();
         self.basis = Some((shape, now));
