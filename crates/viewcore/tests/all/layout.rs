@@ -341,6 +341,23 @@ fn a_zone_that_is_away_still_counts_until_it_is_gone() {
     );
 }
 
+/// P65 (groups). Guards against groups that give a node exactly the most that it may hold, which rounding then exceeds.
+#[test]
+fn rounding_puts_no_node_over_its_limit() {
+    let mut nodes =
+        Vec::from_iter("10112200101010010020200022002000020221000".bytes().map(|zone| (usize::from(zone - b'0'), 100)));
+    for (place, weight) in [(3, 69), (6, 140), (13, 80), (28, 163), (29, 176), (36, 115), (40, 102)] {
+        nodes[place].1 = weight;
+    }
+    let mut cluster = Cluster::new(nodes, 512, 3, true);
+    let [with, without] = [Some(6), None].map(|group_size| {
+        cluster.problem.group_size = group_size;
+        cluster.settle();
+        cluster.loads()
+    });
+    assert!(with.iter().zip(&without).all(|(load, even)| 5 * load <= 6 * even + 5), "{with:?} instead of {without:?}");
+}
+
 /// P66 (room). Guards against advice that doesn't help.
 #[test]
 fn the_weight_that_is_named_fits() {

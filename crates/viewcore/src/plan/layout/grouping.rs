@@ -204,7 +204,8 @@ impl<'a> Grouping<'a> {
         let groups = sorted(&self.groups);
         let capacities = Vec::from_iter(groups.iter().map(|group| self.measure(group).capacity));
         let is_bearable = |((group, capacity), quota): ((&Vec<usize>, &f64), usize)| {
-            let load = |share: f64| (share * quota as f64 / capacity - 1e-6).ceil();
+            // The placement gets the shares as rounded weights, so even a whole number may be rounded up.
+            let load = |share: f64| (share * quota as f64 / capacity + 0.01).ceil();
             let load_max =
                 |share: f64| OVERLOAD_MAX * if share < ROUNDED_FROM { share } else { (share + 1e-6).floor() } + 1.0;
             group.iter().map(|index| self.members[*index].share).all(|share| load(share) <= load_max(share))
