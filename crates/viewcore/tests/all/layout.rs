@@ -358,6 +358,27 @@ fn rounding_puts_no_node_over_its_limit() {
     assert!(with.iter().zip(&without).all(|(load, even)| 5 * load <= 6 * even + 5), "{with:?} instead of {without:?}");
 }
 
+/// Guards against suggestions that the zones forbid, and that crowd out the steps which are allowed.
+#[test]
+fn shares_get_even_while_a_drain_waits_for_a_zone() {
+    let mut cluster = Cluster::new([2, 0, 0, 0, 2, 0].map(|zone| (zone, 100)), 512, 3, true);
+    let events = vec![
+        Event::Join(1, 100, None),
+        Event::Join(0, 100, None),
+        Event::Weight(1, 169),
+        Event::Life(0, Life::Gone),
+        Event::Duty(2, Duty::Draining),
+        Event::Duty(3, Duty::Draining),
+        Event::Duty(4, Duty::Cordoned),
+        Event::Settle,
+        Event::Join(1, 100, None),
+        Event::ZoneLife(2, Life::Away),
+        Event::Duty(4, Duty::Draining),
+    ];
+    live_through(&mut cluster, 3, events);
+    assert!(cluster.loads()[8] > 200, "{}", cluster.describe());
+}
+
 /// P66 (room). Guards against advice that doesn't help.
 #[test]
 fn the_weight_that_is_named_fits() {
