@@ -358,6 +358,23 @@ fn rounding_puts_no_node_over_its_limit() {
     assert!(with.iter().zip(&without).all(|(load, even)| 5 * load <= 6 * even + 5), "{with:?} instead of {without:?}");
 }
 
+/// P65 (groups). Two of these groups have exactly the same claim to a partition, so the last digit of a sum would decide.
+#[test]
+fn the_order_within_a_group_decides_nothing() {
+    let mut nodes = Vec::from_iter((0..37).map(|place| (place % 6, 100)));
+    for (place, weight) in [(4, 141), (7, 81), (15, 180), (23, 55), (25, 185), (30, 140)] {
+        nodes[place].1 = weight;
+    }
+    let mut cluster = Cluster::new(nodes, 256, 3, false);
+    cluster.problem.group_size = Some(6);
+    let (join, drain) = (|zone| Event::Join(zone, 100, None), |place| Event::Duty(place, Duty::Draining));
+    let events =
+        vec![join(2), drain(11), Event::Progress(3), join(1), drain(19), join(4), drain(16), Event::Progress(3)];
+    live_through(&mut cluster, 6, events);
+    cluster.change_leader();
+    assert!(!cluster.advance(1), "{}", cluster.describe());
+}
+
 /// Guards against suggestions that the zones forbid, and that crowd out the steps which are allowed.
 #[test]
 fn shares_get_even_while_a_drain_waits_for_a_zone() {

@@ -5,6 +5,7 @@ use super::groups::Division;
 use super::problem::{Life, Problem};
 use crate::plan::placement::PlacementStep;
 use crate::zones;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// One step of one partition. At least one of `joins` and `leaves` is there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,7 +93,41 @@ impl Chooser<'_> {
         // Urgent partitions get the free space first.
         partitions.sort_by_key(|(_, needs)| (needs.is_empty(), needs.first().map(|(need, _)| *need)));
         let step = |(partition, needs): (usize, Vec<_>)| self.step(partition, &needs, suggested[partition]);
-        (partitions.into_iter().filter_map(step).collect(), self.held)
+        let mut steps: Vec<Step> = partitions.into_iter().filter_map(step).collect();
+        if self.demands_gain {
+            steps.extend(self.repeat(&steps));
+        }
+        (steps, self.held)
+    }
+
+    /// Makes up for refused suggestions: other partitions move between the same nodes as `steps`, while that evens out the loads.
+    ///
+    /// The next round gets the refused suggestions again, and perhaps only one that is new. So a node would fill up one step at a time.
+    fn repeat(&mut self, steps: &[Step]) -> Vec<Step> {
+        let (problem, division) = (self.problem, self.division);
+        let (mut is_busy, mut receivers) =
+            (vec![false; problem.members.len()], BTreeMap::<usize, BTreeSet<usize>>::new());
+        for step in steps {
+            is_busy[step.partition as usize] = true;
+            if let Some((joins, leaves)) = step.joins.zip(step.leaves)
+                && division.group_of[joins] == division.group_of[leaves]
+            {
+                receivers.entry(leaves).or_default().insert(joins);
+            }
+        }
+        let repeated = |partition: usize| {
+            let members = &problem.members[partition];
+            let is_home = |place: &&usize| division.group_of[**place] == Some(division.homes[partition]);
+            let pairs = |leaves: &usize| receivers.get(leaves).into_iter().flatten().zip(std::iter::repeat(*leaves));
+            let (joins, leaves) = members.iter().filter(is_home).flat_map(pairs).find(|(joins, leaves)| {
+                let step = PlacementStep { partition: partition as u32, joins: Some(**joins), leaves: Some(*leaves) };
+                f64::from(self.disks.held(**joins) + 1) <= division.shares[**joins]
+                    && !members.contains(joins)
+                    && self.is_harmless(partition, &step)
+            })?;
+            Some(self.take(partition, Some(*joins), Some(leaves)))
+        };
+        (0..is_busy.len()).filter(|partition| !is_busy[*partition]).filter_map(repeated).collect()
     }
 
     /// How many of the partition's replicas are in the zone of `place`, apart from `without`.
@@ -143,11 +178,15 @@ impl Chooser<'_> {
             self.note_held(partition, needs);
             return None;
         };
+        Some(self.take(partition, joins, leaves))
+    }
+
+    fn take(&mut self, partition: usize, joins: Option<usize>, leaves: Option<usize>) -> Step {
         let bytes = self.problem.bytes[partition];
         let keeps_headroom = joins.filter(|place| self.disks.fit(*place, bytes) == Fit::Well);
         let headroom_bytes = keeps_headroom.map_or(0, |place| self.disks.headroom_bytes(place));
         self.disks.note_move(bytes, joins, leaves);
-        Some(Step { partition: partition as u32, joins, leaves, headroom_bytes })
+        Step { partition: partition as u32, joins, leaves, headroom_bytes }
     }
 
     /// The nodes that could get a replica of the partition.

@@ -119,7 +119,8 @@ struct Measure {
 }
 
 fn measure(shape: Shape, mut group: Vec<Member>) -> Measure {
-    group.sort_unstable_by_key(|member| member.zone);
+    // Also by share: the last digit of a sum depends on its order, and every leader must get the same result.
+    group.sort_unstable_by(|a, b| a.zone.cmp(&b.zone).then(a.share.total_cmp(&b.share)));
     let (replicas, per_zone) = (shape.replicas as f64, shape.per_zone as f64);
     // With this many partitions, the group can hold `slope * partitions + rest` replicas.
     let room = |partitions: f64| {

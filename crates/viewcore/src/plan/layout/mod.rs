@@ -89,19 +89,16 @@ pub fn all_rounds(problem: &mut Problem, groups: &mut Groups) -> Round {
 
 /// The nodes as the partitions of one group see them: those of other groups are leaving.
 fn holders(problem: &Problem, disks: &Disks, division: &Division, group: usize) -> Vec<Holder> {
-    let closed = problem.closed_zones();
     let holder = |(place, site): (usize, &Site)| {
         let is_outside = division.group_of[place] != Some(group);
         // A full node keeps its replicas, but receives none. Otherwise the suggestions would count on its zone.
         let is_full = disks.is_full(place) && division.shares[place] + 1e-6 >= disks.held(place).into();
-        // A drain has to wait for its zone. Otherwise the suggestions would keep room for them on other nodes.
-        let is_held = site.life != Life::Gone && closed.contains(&site.zone);
         Holder {
             zone: site.zone,
             weight: division.weights[place],
             limit: disks.limit(place),
             receives: site.receives() && !is_outside && !is_full,
-            leaves: !site.stays() && !is_held || site.receives() && is_outside,
+            leaves: !site.stays() || site.receives() && is_outside,
         }
     };
     problem.sites.iter().enumerate().map(holder).collect()

@@ -71,16 +71,6 @@ impl Problem {
         zones::suffice(&self.zone_sizes(), self.replicas)
     }
 
-    /// P64 (zones): the zones that the partitions need, but in which no node receives.
-    pub(super) fn closed_zones(&self) -> Vec<usize> {
-        let open = zones::sizes(self.sites.iter().filter(|site| site.receives()).map(|site| site.zone));
-        if !self.zones_suffice() || zones::suffice(&open, self.replicas) {
-            return Vec::new();
-        }
-        let is_closed = |zone: &usize| open.get(*zone).is_none_or(|size| *size == 0);
-        self.staying().map(|place| self.sites[place].zone).filter(is_closed).collect()
-    }
-
     /// The places of the nodes that [stay](Site::stays).
     pub(super) fn staying(&self) -> impl Iterator<Item = usize> + Clone + '_ {
         (0..self.sites.len()).filter(|place| self.sites[*place].stays())

@@ -95,12 +95,6 @@ impl<'a> Draft<'a> {
         !self.placed(partition).iter().any(|place| self.is_new(partition, *place))
     }
 
-    /// Whether a step of the partition may have to wait: a pinned replica is often on a dead node. Such partitions are moved last.
-    /// Otherwise each round would suggest the same ones again, and only a few others.
-    pub(super) fn may_wait(&self, partition: u32) -> bool {
-        !self.targets.partitions[partition as usize].pinned.is_empty()
-    }
-
     /// Whether `to` may take the partition's replica from `from`.
     pub(super) fn fits(&self, partition: u32, from: Option<usize>, to: usize) -> bool {
         self.targets.open[to]

@@ -94,22 +94,19 @@ fn hand_on(draft: &mut Draft<'_>, from: usize, receivers: &[usize], bound: &[u32
     if receivers.is_empty() {
         return;
     }
-    // Start with partitions that the node would have to receive itself, then with those that can move at once.
-    let waits = |draft: &Draft<'_>, partition: u32| !draft.is_new(partition, from) && draft.may_wait(partition);
+    // Start with partitions that the node would have to receive itself, then with those that don't change otherwise.
     let mut partitions: Vec<u32> = draft.holds(from).to_vec();
-    partitions.sort_by_cached_key(|partition| {
-        (!draft.is_new(*partition, from), waits(draft, *partition), !draft.is_untouched(*partition))
-    });
+    partitions.sort_by_cached_key(|partition| (!draft.is_new(*partition, from), !draft.is_untouched(*partition)));
     let window = (COMPARISONS / receivers.len()).max(1);
     while draft.load(from) > draft.targets.most[from] as usize && !partitions.is_empty() {
         let room = |to: usize| (bound[to] as usize).saturating_sub(draft.load(to));
         let seen = window.min(partitions.len());
         let offers = partitions[..seen].iter().enumerate().filter_map(|(nth, partition)| {
             let (shared, to) = draft.best_receiver(*partition, Some(from), receivers, room)?;
-            Some((waits(draft, *partition), shared, nth, to))
+            Some((shared, nth, to))
         });
-        match offers.min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1))) {
-            Some((_, _, nth, to)) => {
+        match offers.min_by(|a, b| a.0.total_cmp(&b.0)) {
+            Some((_, nth, to)) => {
                 let partition = partitions.remove(nth);
                 draft.exchange(Exchange { partition, from: Some(from), to });
             }
