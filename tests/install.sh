@@ -71,6 +71,7 @@ install_for() {
             install_redis
             from_conda_forge mdbook mdbook=0.5
             from_pypi requests grpcio grpcio-tools opentelemetry-proto ;;
+        upgrade) from_pypi grpcio grpcio-tools ;;
         ansible) from_debian ansible-core openssh-server iproute2 binutils systemd ;;
         deploy)
             from_debian lintian dpkg-dev iproute2 openssh-client binutils systemd openssl etcd-server etcd-client
