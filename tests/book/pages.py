@@ -16,7 +16,7 @@ def readme(reader):
     reader.type("dhtctl getr hello --timeout 1s", "dhtctl playground", code=3)
     reader.read_on()
     reader.type("dhtctl getr bob", "15")
-    reader.type("man dhtctl-node-drain dhtctl-storaged", "dhtctl node drain n3 --wait", "DHT_DATA_DIR")
+    reader.type("man dhtctl-node-drain dhtctl-storaged", "dhtctl node drain n3 n6 --wait", "DHT_DATA_DIR")
     assert not reader.type("for page in ~/.cargo/share/man/man1/*; do groff -man -Tutf8 -ww -z $page; done")
     reader.type("source ~/.bash_completion; complete -p dhtctl")
 
