@@ -19,6 +19,8 @@ KEPT = {key: value for key, value in (FIRST | LAST).items() if key != "key-2"} |
 # For each kind of cluster: the flags of its playground, and its settings.
 KINDS = {"sled": ([], {}), "redb": ([], {"DHT_ENGINE": "redb"}), "encrypted": (["--secure"], {})}
 NAMESPACE_KEYS = ("scan", "--prefix", "_etcd/", "--keys-only")
+# Below /usr, as Debian and as other systems install it.
+LIBFAKETIME = ("lib/*/faketime/libfaketimeMT.so.1", "lib*/faketime/libfaketimeMT.so.1")
 
 
 def playground(dhtctl, directory, kind, **variables):
@@ -87,8 +89,9 @@ def ensure_namespace(cluster, record, has_history):
 
 def an_hour_after(written_s):
     """Variables that set the calendar back, because certificates and TTLs end."""
-    assert shutil.which("faketime"), "faketime is missing: apt-get install faketime"
-    library = subprocess.check_output(["faketime", "-m", "now", "printenv", "LD_PRELOAD"], text=True).strip()
+    # Don't ask the `faketime` command: it fails if a killed server had its process ID, and left a semaphore of that name.
+    library = next((str(path) for pattern in LIBFAKETIME for path in Path("/usr").glob(pattern)), None)
+    assert library, "libfaketime is missing: apt-get install faketime"
     return {"LD_PRELOAD": library, "FAKETIME": f"{written_s + 3600 - time.time():+.0f}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
 
 
