@@ -89,7 +89,7 @@ async fn acknowledged_changes_survive_a_crash() {
 
 /// P2 (durable before answered). Guards against answering with a vote before it is on disk: the member could vote
 /// twice.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_vote_is_saved_only_after_its_fsync() {
     let files = SimulatedDisk::new();
     let mut log = open(&files);
@@ -100,6 +100,7 @@ async fn a_vote_is_saved_only_after_its_fsync() {
     let vote = tokio::spawn(async move { voting.save_vote(&Vote::new(2, 2)).await });
     let waiting = files.clone();
     tokio::task::spawn_blocking(move || waiting.wait_for_held_sync()).await.unwrap();
+    // The task shares this thread, so it has already run as far as it can.
     assert!(!vote.is_finished());
     let crashed = files.duplicate().restart(Survival::Nothing);
     assert_eq!(open(&crashed).read_vote().await.unwrap(), Some(Vote::new(1, 1)));
