@@ -220,6 +220,7 @@ impl Primary {
     /// P8 (the primary obeys its own promise): the term is over.
     pub(crate) fn end(self, local: &mut LocalReplica) {
         let refusal = Answer::Error(ErrorCode::NotPrimary);
+        self.carry_over_transactions(local);
         local.data.requests.drop_index();
         if local.data.log.last().seq > self.flushed {
             local.truncate(self.flushed.next());

@@ -69,6 +69,7 @@ scripts![
     takeover_over_broken_streams,
     transaction_failover,
     transaction_fencing,
+    transaction_same_primary,
     transaction_waiting,
     transactions,
     trimming_idle_logs,

@@ -40,7 +40,7 @@ impl Primary {
         }
         match self.admit_part(local, state, &part)? {
             Admission::Admitted { new_fence } => match evaluate(&local.data, state, &part)? {
-                Some(evaluated) => self.prepare(local, id, age, *part, evaluated, new_fence),
+                Some(evaluated) => self.prepare(local, id, age, part, evaluated, new_fence),
                 None => self.send_final(local, id.home, id, TransactionBody::No { code: ErrorCode::Invalid }),
             },
             Admission::Refused(code) => self.send_final(local, id.home, id, TransactionBody::No { code }),
@@ -56,7 +56,7 @@ impl Primary {
         local: &mut LocalReplica,
         id: AttemptId,
         age: Age,
-        part: TransactionPart,
+        part: Box<TransactionPart>,
         evaluated: EvaluatedPart,
         new_fence: Option<Change>,
     ) {
@@ -70,7 +70,8 @@ impl Primary {
                 true => {}
             }
         }
-        let record = PreparedRecord { read, then, otherwise, unchanged, fence: part.fence.map(|fence| fence.name) };
+        let fence = part.fence.as_ref().map(|fence| fence.name.clone());
+        let record = PreparedRecord { read, then, otherwise, unchanged, fence };
         let key = RecordKey { kind: RecordKind::Prepared, name: id.to_name() };
         let mut changes = vec![Change { key, value: Some(record.encode()) }];
         changes.extend(new_fence);
@@ -78,7 +79,8 @@ impl Primary {
         // P22 (lock lifetime): the locks bind writers as soon as their entry is appended.
         self.transactions.locks.lock(id, &record.locked_keys(), record.fence.as_ref());
         let timer = ResendTimer::new(local.settings.resend_ticks);
-        let prepared = Prepared { seq, record, result: Some(result), age: Some(age), timer, ticks: 0 };
+        let prepared =
+            Prepared { seq, record, result: Some(result), age: Some(age), unanswered: Some(part), timer, ticks: 0 };
         self.transactions.prepared.insert(id, prepared);
         self.transactions.on_commit.push_back((seq, OnCommit::Prepared(id)));
     }
@@ -110,7 +112,8 @@ impl Primary {
 
     /// The attempt's locks and staged writes are committed.
     fn vote_yes(&mut self, local: &mut LocalReplica, id: AttemptId) {
-        let Some(prepared) = self.transactions.prepared.get(&id) else { return };
+        let Some(prepared) = self.transactions.prepared.get_mut(&id) else { return };
+        prepared.unanswered = None;
         // P22 (lock lifetime): once the vote has left, the old values may be outdated at any moment.
         self.transactions.locks.hide(id, &prepared.record.locked_keys());
         // A new primary does not know the results yet. The home will ask again.

@@ -5,14 +5,15 @@
 //! | Another partition has a new primary. | It repeats its last message of each attempt to that partition. |
 //! | A stream to a peer is new. | It does the same for all partitions. |
 //! | It has begun to serve. | It asks about inherited locks, tells inherited decisions, and handles the messages that came early. |
+//! | It leads the next term too. | It carries over the messages that it has not answered. |
 //!
 //! The timers remain for losses that no news reveals.
 
 use crate::local_replica::LocalReplica;
 use crate::primary::Primary;
 use crate::state::{State, StateDamaged};
-use crate::transaction_message::TransactionBody;
-use types::{AttemptId, PartitionId};
+use crate::transaction_message::{TransactionBody, TransactionMessage};
+use types::{AttemptId, PartitionId, Seq};
 
 impl Primary {
     /// Continues the transactions of earlier terms, once this primary serves.
@@ -63,6 +64,31 @@ impl Primary {
                 None => TransactionBody::Ask { prepared: it.seq },
             };
             local.send_to_partition(id.home, *id, body);
+        }
+    }
+
+    /// This term ends. If this node leads the next one too, that term gets the messages that this one has not answered.
+    ///
+    /// A sender that has learned of the next term before this node takes them for delivered, and won't repeat them.
+    pub(crate) fn carry_over_transactions(&self, local: &mut LocalReplica) {
+        if local.configuration.as_ref().is_none_or(|it| it.term <= self.term || it.primary() != Some(local.node_id)) {
+            return;
+        }
+        let mut unanswered = Vec::new();
+        for (attempt, age, part) in self.transactions.unanswered_prepares() {
+            unanswered.push((attempt, attempt.home, TransactionBody::Prepare { age, part: Box::new(part.clone()) }));
+        }
+        // A vote becomes a question. It needs no record's number, because the next term tells inherited decisions unasked.
+        let question = |attempt, from: &PartitionId| (attempt, *from, TransactionBody::Ask { prepared: Seq(0) });
+        for (counter, attempt) in &self.transactions.attempts {
+            let id = self.own_attempt(local, *counter);
+            unanswered.extend(attempt.participants.keys().map(|from| question(id, from)));
+        }
+        for (id, decided) in self.transactions.decided.iter().filter(|(_, it)| it.seq > local.data.committed) {
+            unanswered.extend(decided.unfinished.keys().chain(&decided.unchanged).map(|from| question(*id, from)));
+        }
+        for (attempt, from, body) in unanswered {
+            local.early_messages.keep(TransactionMessage { attempt, from, body }, &local.settings);
         }
     }
 

@@ -117,7 +117,7 @@ impl Primary {
             self.transactions.locks.lock(attempt, &record.locked_keys(), record.fence.as_ref());
             // An earlier primary may have voted.
             self.transactions.locks.hide(attempt, &record.locked_keys());
-            let prepared = Prepared { seq, record, result: None, age: None, timer, ticks: 0 };
+            let prepared = Prepared { seq, record, result: None, age: None, unanswered: None, timer, ticks: 0 };
             self.transactions.prepared.insert(attempt, prepared);
         }
         for (attempt, (seq, value)) in hidden_records(local, state, RecordKind::Decision)? {

@@ -113,6 +113,8 @@ pub(super) struct Prepared {
     pub(super) result: Option<PartResult>,
     /// Unknown to a new primary. Then the attempt counts as older than all others, which therefore do not wait for it.
     pub(super) age: Option<Age>,
+    /// What the home has asked for, until the vote leaves.
+    pub(super) unanswered: Option<Box<TransactionPart>>,
     pub(super) timer: ResendTimer,
     pub(super) ticks: u32,
 }
@@ -206,6 +208,15 @@ impl Transactions {
             self.waiting_attempts.insert(*attempt);
         }
         self.waiters.entry(key).or_default().push_back(waiter);
+    }
+
+    /// The requests for votes that wait for a lock, or for the commit of their own locks.
+    pub(super) fn unanswered_prepares(&self) -> impl Iterator<Item = (AttemptId, Age, &TransactionPart)> {
+        let waiting = self.waiters.values().flatten().filter_map(|waiter| match waiter {
+            LockWaiter::Prepare(id, age, part) => Some((*id, *age, &**part)),
+            _ => None,
+        });
+        waiting.chain(self.prepared.iter().filter_map(|(id, it)| Some((*id, it.age?, it.unanswered.as_deref()?))))
     }
 
     /// Has the key deleted once it is unlocked, if its TTL is still over then.
