@@ -141,6 +141,7 @@ impl Primary {
         }
         let pages = learner.snapshot.as_ref().map_or(0, |snapshot| snapshot.pages);
         let repeats_itself = filling.wasted_pages.is_some_and(|wasted| pages <= wasted);
-        (repeats_itself || filling.crowded_ticks >= stuck_ticks).then_some(Hindrance::Outrun)
+        let is_outrun = learner.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_outrun(local));
+        (repeats_itself || is_outrun || filling.crowded_ticks >= stuck_ticks).then_some(Hindrance::Outrun)
     }
 }

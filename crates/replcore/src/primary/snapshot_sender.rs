@@ -21,10 +21,12 @@ use crate::effect::Effect;
 use crate::local_replica::LocalReplica;
 use crate::message::{Body, Chunk, SnapshotId};
 use std::collections::{BTreeMap, VecDeque};
-use types::{Batch, EntryId, NodeId, Record, RecordKey, Seq, Term};
+use types::{Batch, Change, EntryId, NodeId, Record, RecordKey, Seq, Term};
 
 /// Chunks in flight at a time.
 const CHUNKS_IN_FLIGHT_MAX: usize = 4;
+/// The writes' lead over the pages is counted up to this many chunks, so that a faster link soon makes it up.
+const LEAD_CHUNKS_MAX: usize = 4 * CHUNKS_IN_FLIGHT_MAX;
 
 /// A snapshot on its way to one replica.
 #[derive(Clone, Hash, Debug)]
@@ -43,6 +45,8 @@ pub(crate) struct SnapshotSender {
     reading: Reading,
     /// How many pages were sent.
     pub(super) pages: u64,
+    /// How many more bytes clients have written than the chunks have carried, while no page was being read.
+    writes_lead_bytes: usize,
     /// P59 (known cures): the partition commits nothing until this snapshot is complete.
     is_urgent: bool,
     stage: Stage,
@@ -116,6 +120,7 @@ impl SnapshotSender {
             after: None,
             reading: Reading::No,
             pages: 0,
+            writes_lead_bytes: 0,
             is_urgent: false,
             stage: Stage::Records,
             next_number: 0,
@@ -140,6 +145,13 @@ impl SnapshotSender {
 
     pub(super) fn is_reading(&self) -> bool {
         self.reading != Reading::No
+    }
+
+    /// P60 (moves end): whether the writes are faster than the link.
+    ///
+    /// Pages still get through then, as long as few writes concern the records before them. But they get ever rarer.
+    pub(super) fn is_outrun(&self, local: &LocalReplica) -> bool {
+        self.writes_lead_bytes > CHUNKS_IN_FLIGHT_MAX * local.settings.chunk_bytes_max
     }
 
     pub(super) fn awaits_answer(&self) -> bool {
@@ -195,10 +207,17 @@ impl SnapshotSender {
         let mut changes = BTreeMap::new();
         for entry in data.log.range(self.start.seq.next(), data.applied.seq, local.settings.message_bytes_max) {
             let batch = Batch::decode(&entry.payload).expect("an entry is decoded before it is appended");
-            let needed = batch.changes.into_iter().filter(|change| self.has_passed(&change.key));
-            changes.extend(needed.map(|change| (change.key, (entry.id.seq, change.value))));
+            for Change { key, value } in batch.changes {
+                if self.has_passed(&key) {
+                    changes.insert(key, (entry.id.seq, value));
+                } else if !self.is_reading() {
+                    // A read may wait for `rebalance-rate`, which says nothing about the link.
+                    self.writes_lead_bytes += key.name.len() + value.map_or(0, |value| value.len());
+                }
+            }
             self.start = entry.id;
         }
+        self.writes_lead_bytes = self.writes_lead_bytes.min(LEAD_CHUNKS_MAX * local.settings.chunk_bytes_max);
         if changes.is_empty() {
             return;
         }
@@ -249,9 +268,14 @@ impl SnapshotSender {
             Some((last, _)) => {
                 self.after = Some(last.clone());
                 self.pages += 1;
+                let bytes = page.iter().map(|(key, record)| key.name.len() + record.value.len()).sum();
+                self.writes_lead_bytes = self.writes_lead_bytes.saturating_sub(bytes);
                 self.send_new(local, page, Vec::new(), None);
             }
-            None => self.stage = Stage::Requests { after: Seq(0), settled: local.data.visible_through() },
+            None => {
+                self.stage = Stage::Requests { after: Seq(0), settled: local.data.visible_through() };
+                self.writes_lead_bytes = 0;
+            }
         }
         self.advance(local);
     }

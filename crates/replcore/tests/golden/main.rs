@@ -63,6 +63,7 @@ scripts![
     snapshot_for_a_majority,
     snapshot_late_answers,
     snapshot_lost_chunks,
+    snapshot_outrun,
     snapshot_to_learner,
     takeover,
     takeover_adopts_latest_term,

@@ -238,6 +238,8 @@ pub(crate) enum Command {
     Log(Vec<u64>),
     /// Shows the states of these nodes, with all their generations.
     State(Vec<u64>),
+    /// Shows what keeps the learner of this primary from catching up.
+    Hindrance(u64),
 }
 
 pub(crate) struct Numbers(Vec<u64>);
@@ -498,6 +500,7 @@ impl goldenscript::Runner for ScriptedCluster {
                     self.show_state(*node, &mut out)?;
                 }
             }
+            Command::Hindrance(node) => out = format!("{:?}\n", self.replica(*node)?.learner_hindrance()),
         }
         Ok(out)
     }
