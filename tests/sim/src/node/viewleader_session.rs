@@ -9,8 +9,8 @@ use replcore::{Event, Replica};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use types::health::Severity;
-use types::witnesses::watched_by;
-use types::{BootNonce, ClusterId, Epoch, Incarnation, NodeId, PartitionId, Term, View};
+use types::witnesses::{watched_by, witnesses_of};
+use types::{BootNonce, ClusterId, Duty, Epoch, Incarnation, NodeId, PartitionId, Term, View};
 use viewcore::heartbeats::{NodeReport, Serving};
 use viewcore::{Heartbeat, Hindrance, Refusal, Registration, Symptoms};
 
@@ -67,7 +67,8 @@ impl Node {
         // P37 (sick servers).
         let troubles =
             Vec::from_iter((self.slow_disk > HANGS_AFTER).then(|| Severity::Disabling.because("its disk hangs")));
-        let symptoms = Symptoms { troubles, unreachable_peers: silent_peers.clone(), ..Symptoms::default() };
+        let unreachable_peers = &silent_peers | &unreachable_dead_peers(ctx, self.machine, id);
+        let symptoms = Symptoms { troubles, unreachable_peers, ..Symptoms::default() };
         let heartbeat = Heartbeat { report, serving, silent_peers, symptoms, ..Heartbeat::default() };
         let what = ToViewleaders::Heartbeat { node: self.machine, start: process.start, id, heartbeat };
         ctx.send(Endpoint::Node(self.machine), Endpoint::Viewleaders, WorldEvent::ToViewleaders(what));
@@ -207,11 +208,20 @@ fn serving(replica: &Replica, terms: &BTreeMap<PartitionId, Term>) -> Serving {
 fn silent_peers(ctx: &mut Context, machine: usize, id: NodeId) -> BTreeSet<NodeId> {
     let Some(view) = ctx.disks[machine].view.clone() else { return BTreeSet::new() };
     let alive = view.nodes.values().filter(|node| node.alive).map(|node| node.id).collect();
-    let here = Endpoint::Node(machine);
-    let is_silent = |peer: &NodeId| {
-        let there = ctx.machine_of.get(peer).copied().filter(|at| ctx.up[*at]).map(Endpoint::Node);
-        let answers = there.is_some_and(|there| !ctx.network.is_cut(here, there) && !ctx.network.is_cut(there, here));
-        !answers || !ctx.healed && ctx.random.chance(20)
-    };
+    let is_silent = |peer: &NodeId| !answers(ctx, machine, *peer) || !ctx.healed && ctx.random.chance(20);
     watched_by(id, &alive).filter(is_silent).collect()
+}
+
+/// P37 (sick servers): a witness probes dead nodes too, so that an unreachable one stays out.
+fn unreachable_dead_peers(ctx: &Context, machine: usize, id: NodeId) -> BTreeSet<NodeId> {
+    let Some(view) = &ctx.disks[machine].view else { return BTreeSet::new() };
+    let alive = view.nodes.values().filter(|node| node.alive).map(|node| node.id).collect();
+    let dead = view.nodes.values().filter(|node| !node.alive && node.duty != Duty::Removed).map(|node| node.id);
+    dead.filter(|peer| witnesses_of(*peer, &alive).any(|it| it == id) && !answers(ctx, machine, *peer)).collect()
+}
+
+fn answers(ctx: &Context, machine: usize, peer: NodeId) -> bool {
+    let here = Endpoint::Node(machine);
+    let there = ctx.machine_of.get(&peer).copied().filter(|at| ctx.up[*at]).map(Endpoint::Node);
+    there.is_some_and(|there| !ctx.network.is_cut(here, there) && !ctx.network.is_cut(there, here))
 }
