@@ -1,5 +1,5 @@
 //! P19 (failover): the leader's backoff. A stuck partition that has just got another primary waits before it gets the next one, and a
-//! node that restarts repeatedly is avoided as a primary.
+//! primary that was stuck is not tried again before the others. A node that restarts repeatedly is avoided as a primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use types::{NodeId, PartitionId};
@@ -10,6 +10,8 @@ const WAIT_MIN_MS: u64 = 500;
 const WAIT_MAX_MS: u64 = 2_000;
 /// After this time without another change of primary, the wait starts from the minimum again.
 const WAIT_RESET_AFTER_MS: u64 = 120_000;
+/// For this long, a primary that was stuck is the last choice for that partition. That is enough time to try five replicas.
+const STUCK_REMEMBERED_MS: u64 = 5 * WAIT_MAX_MS;
 /// A node that restarts this often within this time leads no partitions for a while.
 const RESTARTS_MAX: usize = 2;
 const RESTART_WINDOW_MS: u64 = 60_000;
@@ -19,6 +21,8 @@ const AVOIDED_FOR_MS: u64 = 60_000;
 #[derive(Clone, Debug, Default)]
 pub struct Backoff {
     waits: BTreeMap<PartitionId, Wait>,
+    /// When each stuck primary was replaced.
+    replaced_ms: BTreeMap<(PartitionId, NodeId), u64>,
     restarts_ms: BTreeMap<NodeId, Vec<u64>>,
     avoided_until_ms: BTreeMap<NodeId, u64>,
 }
@@ -35,8 +39,9 @@ impl Backoff {
         self.waits.get(&partition).is_none_or(|last| now_ms.saturating_sub(last.since_ms) >= last.wait_ms)
     }
 
-    /// A stuck partition got another primary.
-    pub fn moved(&mut self, partition: PartitionId, now_ms: u64) {
+    /// A stuck partition got another primary than `from`.
+    pub fn moved(&mut self, partition: PartitionId, from: NodeId, now_ms: u64) {
+        self.replaced_ms.insert((partition, from), now_ms);
         let wait_ms = match self.waits.get(&partition) {
             Some(last) if now_ms.saturating_sub(last.since_ms) < WAIT_RESET_AFTER_MS => {
                 (last.wait_ms * 2).min(WAIT_MAX_MS)
@@ -44,6 +49,12 @@ impl Backoff {
             _ => WAIT_MIN_MS,
         };
         self.waits.insert(partition, Wait { since_ms: now_ms, wait_ms });
+    }
+
+    /// The nodes that were stuck as the primaries of these partitions a short time ago. Forgets older cases.
+    pub fn stuck_lately(&mut self, now_ms: u64) -> BTreeSet<(PartitionId, NodeId)> {
+        self.replaced_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < STUCK_REMEMBERED_MS);
+        self.replaced_ms.keys().copied().collect()
     }
 
     /// A node came back with a new process.
@@ -81,7 +92,7 @@ mod tests {
         let mut now_ms = 1_000;
         let mut waits_ms = Vec::new();
         for _ in 0..5 {
-            backoff.moved(PARTITION, now_ms);
+            backoff.moved(PARTITION, NODE, now_ms);
             let wait_ms = backoff.waits[&PARTITION].wait_ms;
             assert!(!backoff.may_move(PARTITION, now_ms + wait_ms - 1));
             assert!(backoff.may_move(PARTITION, now_ms + wait_ms));
@@ -91,9 +102,9 @@ mod tests {
         assert_eq!(waits_ms, [500, 1_000, 2_000, 2_000, 2_000]);
         let last_ms = backoff.waits[&PARTITION].since_ms;
         let mut just_before = backoff.clone();
-        just_before.moved(PARTITION, last_ms + WAIT_RESET_AFTER_MS - 1);
+        just_before.moved(PARTITION, NODE, last_ms + WAIT_RESET_AFTER_MS - 1);
         assert_eq!(just_before.waits[&PARTITION].wait_ms, WAIT_MAX_MS);
-        backoff.moved(PARTITION, last_ms + WAIT_RESET_AFTER_MS);
+        backoff.moved(PARTITION, NODE, last_ms + WAIT_RESET_AFTER_MS);
         assert_eq!(backoff.waits[&PARTITION].wait_ms, WAIT_MIN_MS);
     }
 

@@ -14,6 +14,9 @@
 //!
 //! No time limit can tell a busy node from an unreachable one. But a busy node is late with its heartbeats, too. So witnesses
 //! count only if the node shows signs of life from the beginning to the end of [`CONFIRMED_AFTER_MS`].
+//!
+//! A node that is *cut off* reaches no peer, and no peer reaches it. It complains about healthy nodes too, so it is no witness against a
+//! node that has a working link.
 
 use crate::cluster_state::{self, ClusterState};
 use crate::stalls::{Activity, Stalls};
@@ -22,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use types::NodeId;
 use types::health::{self, Trouble};
-use types::witnesses::witnesses_of;
+use types::witnesses::{watched_by, witnesses_of};
 
 /// How long most witnesses must fail to reach a node, while the leader hears it, before the node counts as unreachable.
 const CONFIRMED_AFTER_MS: u64 = 1_500;
@@ -241,22 +244,33 @@ impl Sicknesses {
             return;
         }
         let alive = state.nodes().filter(|node| node.alive).map(|node| node.id).collect();
-        for node in suspects {
-            let witnesses: Vec<NodeId> = witnesses_of(node, &alive).filter(|witness| answers(*witness)).collect();
-            let complains =
-                |witness: &NodeId| self.charts.get(witness).is_some_and(|it| it.complaints_ms.contains_key(&node));
-            let by: BTreeSet<NodeId> = witnesses.iter().copied().filter(complains).collect();
-            let Some(chart) = self.charts.get_mut(&node).filter(|_| !witnesses.is_empty()) else { continue };
+        let heard_witnesses = |node| witnesses_of(node, &alive).filter(|witness| answers(*witness));
+        let is_cut_off = |node: &NodeId| {
+            // A node without a session reports nothing, so the lack of a complaint proves no link.
+            let reaches_a_peer = answers(*node) && watched_by(*node, &alive).any(|peer| !self.complains(*node, peer));
+            !reaches_a_peer && heard_witnesses(*node).all(|witness| self.complains(witness, *node))
+        };
+        let cut_off: BTreeSet<NodeId> = suspects.iter().copied().filter(is_cut_off).collect();
+        for node in suspects.into_iter().filter(|node| heard_witnesses(*node).next().is_some()) {
+            let is_credible = |witness: &NodeId| cut_off.contains(&node) || !cut_off.contains(witness);
+            let witnesses: Vec<NodeId> = heard_witnesses(node).filter(is_credible).collect();
+            let by: BTreeSet<NodeId> =
+                witnesses.iter().copied().filter(|witness| self.complains(*witness, node)).collect();
+            let Some(chart) = self.charts.get_mut(&node) else { continue };
             let before = chart.accusation.take();
             let was_confirmed = before.as_ref().is_some_and(|before| before.is_confirmed);
             // A witness that has just started has no complaint yet. So a tie doesn't end a confirmed accusation.
-            if 2 * by.len() + usize::from(was_confirmed) > witnesses.len() {
+            if !by.is_empty() && 2 * by.len() + usize::from(was_confirmed) > witnesses.len() {
                 let since_ms = before.map_or(now_ms, |before| before.since_ms);
                 let is_confirmed =
                     was_confirmed || chart.heard_ms >= since_ms.max(chart.present_since_ms) + CONFIRMED_AFTER_MS;
                 chart.accusation = Some(Accusation { since_ms, by: by.into_iter().collect(), is_confirmed });
             }
         }
+    }
+
+    fn complains(&self, witness: NodeId, about: NodeId) -> bool {
+        self.charts.get(&witness).is_some_and(|chart| chart.complaints_ms.contains_key(&about))
     }
 
     /// Nodes that most of their witnesses can't reach, whether or not that is confirmed yet. Rebalancing avoids them as primaries.

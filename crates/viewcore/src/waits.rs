@@ -1,6 +1,7 @@
 //! Tracks how long partitions have not been served, and how long moves have made no progress. Both are normal for a moment.
 
 use crate::cluster_state::ClusterState;
+use crate::command::{Cause, Change, Step};
 use crate::heartbeats::{Heartbeats, Hindrance};
 use crate::{partition_health, rebalance_progress};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,17 +24,22 @@ pub(crate) struct Waits {
 }
 
 impl Waits {
+    /// `is_heard` says which nodes the leader has heard from since the last check.
     pub(crate) fn check(
         &mut self,
         state: &ClusterState,
         heartbeats: &Heartbeats,
         doubtful: &BTreeSet<NodeId>,
+        is_heard: impl Fn(NodeId) -> bool,
         now_ms: u64,
     ) {
         self.unserved_ms.retain(|_, (_, last_ms)| now_ms <= *last_ms + RELAPSE_MS);
         for (partition, configuration) in state.configurations() {
             let is_usable = |node| state.is_usable(partition, node) && !doubtful.contains(&node);
-            if !partition_health::is_served(heartbeats, partition, configuration, is_usable) {
+            // The last report of a primary that has fallen silent doesn't show that a wait is over.
+            let is_in_doubt =
+                self.unserved_ms.contains_key(&partition) && !configuration.primary().is_some_and(&is_heard);
+            if is_in_doubt || !partition_health::is_served(heartbeats, partition, configuration, is_usable) {
                 self.unserved_ms.entry(partition).or_insert((now_ms, now_ms)).1 = now_ms;
             }
         }
@@ -42,6 +48,22 @@ impl Waits {
             if let Some(cause) = hindrance(state, heartbeats, *partition) {
                 let since_ms = before.get(partition).map_or(now_ms, |(since_ms, _)| *since_ms);
                 self.hindered.insert(*partition, (since_ms, cause));
+            }
+        }
+    }
+
+    /// Balancing and moving replicas interrupt a working partition for a takeover. That is no relapse, so an earlier wait is over.
+    pub(crate) fn proposed(&mut self, change: &Change, state: &ClusterState, heartbeats: &Heartbeats) {
+        let Some(view) = state.view().filter(|_| matches!(change.cause, Cause::Balance | Cause::Rebalance)) else {
+            return;
+        };
+        let with_new_primary = change.placements.iter().map(|(partition, _)| *partition);
+        let with_new_members = change.steps.iter().filter(|(_, step)| matches!(step, Step::Members(_)));
+        for partition in with_new_primary.chain(with_new_members.map(|(partition, _)| *partition)) {
+            let is_usable = |node| state.is_usable(partition, node);
+            let Some(configuration) = view.configuration(partition) else { continue };
+            if partition_health::is_served(heartbeats, partition, configuration, is_usable) {
+                self.unserved_ms.remove(&partition);
             }
         }
     }

@@ -68,6 +68,7 @@ pub struct LeaderSettings {
 
 #[derive(Clone, Debug)]
 struct Stuck {
+    primary: NodeId,
     term: Term,
     report: plan::StuckReport,
     reported_ms: u64,
@@ -290,7 +291,7 @@ impl Leader {
                     && waited_ms.is_none_or(|waited_ms| waited_ms >= self.wait_for_disks_ms(state, &current.replicas))
                 {
                     let report = plan::StuckReport { unreachable, holder };
-                    self.stuck.insert(partition, Stuck { term, report, reported_ms: now_ms });
+                    self.stuck.insert(partition, Stuck { primary: node, term, report, reported_ms: now_ms });
                 }
             }
         }
@@ -313,7 +314,8 @@ impl Leader {
         self.dead_since_ms = state.nodes().filter(|info| !info.alive).map(|info| since_ms(info.id)).collect();
         if now_ms >= self.next_waits_check_ms {
             self.next_waits_check_ms = now_ms + WAITS_CHECK_PAUSE_MS;
-            self.waits.check(state, &self.heartbeats, &self.doubtful(now_ms), now_ms);
+            let is_heard = |node| self.detector.silent_for_ms(node, now_ms).is_some_and(|ms| ms < WAITS_CHECK_PAUSE_MS);
+            self.waits.check(state, &self.heartbeats, &self.doubtful(now_ms), is_heard, now_ms);
         }
         // The port of a node that has just lost its session may still have been open at the first probe.
         let without_session: Vec<NodeId> =
@@ -362,7 +364,8 @@ impl Leader {
         let command = if state.view().is_none() {
             Some(Command::Bootstrap(self.settings.bootstrap.clone()))
         } else {
-            self.next_change(now_ms, state).map(Command::Change)
+            let change = self.next_change(now_ms, state);
+            change.inspect(|change| self.waits.proposed(change, state, &self.heartbeats)).map(Command::Change)
         };
         if let Some(command) = command {
             self.proposing = true;

@@ -40,7 +40,8 @@ impl Leader {
         self.held_back = verdict.held_back;
         let avoid = self.avoided(now_ms);
         let doubtful = self.doubtful(now_ms);
-        let findings = plan::Findings { dead: &verdict.dead | &out, alive: returned, doubtful };
+        let stuck_lately = self.backoff.stuck_lately(now_ms);
+        let findings = plan::Findings { dead: &verdict.dead | &out, alive: returned, doubtful, stuck_lately };
         if let Some(change) = plan::failover(state, &self.partitions, &self.heartbeats, &findings, &avoid) {
             self.detector.declared_dead(&Vec::from_iter(verdict.dead), now_ms);
             self.unrest_ms = now_ms;
@@ -52,7 +53,7 @@ impl Leader {
         {
             return Some(change);
         }
-        if let Some(change) = self.next_stuck(now_ms, state, &avoid) {
+        if let Some(change) = self.next_stuck(now_ms, state, &findings.stuck_lately, &avoid) {
             return Some(change);
         }
         let gone = self.gone(now_ms, state);
@@ -97,7 +98,13 @@ impl Leader {
     }
 
     /// Gives all stuck partitions that need not wait another primary, in one change.
-    fn next_stuck(&mut self, now_ms: u64, state: &ClusterState, avoid: &BTreeSet<NodeId>) -> Option<Change> {
+    fn next_stuck(
+        &mut self,
+        now_ms: u64,
+        state: &ClusterState,
+        stuck_lately: &BTreeSet<(PartitionId, NodeId)>,
+        avoid: &BTreeSet<NodeId>,
+    ) -> Option<Change> {
         let view = state.view()?;
         self.stuck.retain(|partition, stuck| {
             now_ms.saturating_sub(stuck.reported_ms) <= STUCK_REPORT_VALID_MS
@@ -115,10 +122,10 @@ impl Leader {
             .filter(|(partition, stuck)| has_cure(**partition, stuck) || self.backoff.may_move(**partition, now_ms))
             .map(|(partition, stuck)| (*partition, &stuck.report))
             .collect();
-        let change = plan::replace_stuck(state, &self.partitions, &stuck, avoid, answers)?;
+        let change = plan::replace_stuck(state, &self.partitions, &stuck, stuck_lately, avoid, answers)?;
         let moved = change.placements.iter().map(|(partition, _)| partition);
         for partition in moved.chain(change.steps.iter().map(|(partition, _)| partition)) {
-            self.backoff.moved(*partition, now_ms);
+            self.backoff.moved(*partition, self.stuck[partition].primary, now_ms);
         }
         self.unrest_ms = now_ms;
         Some(change)

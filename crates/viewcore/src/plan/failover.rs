@@ -16,13 +16,15 @@ pub struct Findings {
     /// Nodes that stay alive although they don't seem to work: too many are silent at once, or a partition needs a sick one.
     /// P59 (known cures): a partition that has a majority without these nodes gets another primary at once.
     pub doubtful: BTreeSet<NodeId>,
+    /// Nodes that were stuck as the primaries of these partitions a short time ago.
+    pub stuck_lately: BTreeSet<(PartitionId, NodeId)>,
 }
 
 /// Marks nodes dead and alive, and replaces every primary that is dead, doubtful, damaged or to be avoided. All of that is one
 /// change of the view, however many partitions it affects.
 ///
-/// The new primary must be usable: alive, not doubtful, and its replica not damaged. Replicas that are behind and nodes to be avoided
-/// are the last choice. Otherwise the node that leads the fewest partitions for its weight is chosen.
+/// The new primary must be usable: alive, not doubtful, and its replica not damaged. Replicas that are behind or were stuck lately,
+/// and nodes to be avoided, are the last choice. Otherwise the node that leads the fewest partitions for its weight is chosen.
 ///
 /// - A primary that is only to be avoided is replaced once it serves. Before that, the leader can't know which replicas
 ///   are up to date.
@@ -34,7 +36,7 @@ pub fn failover(
     state: &ClusterState,
     index: &PartitionIndex,
     heartbeats: &Heartbeats,
-    Findings { dead, alive, doubtful }: &Findings,
+    Findings { dead, alive, doubtful, stuck_lately }: &Findings,
     avoid: &BTreeSet<NodeId>,
 ) -> Option<Change> {
     let view = state.view()?;
@@ -55,7 +57,8 @@ pub fn failover(
         let usable = |node: NodeId| is_usable(partition, node);
         let behind = heartbeats.behind(partition, primary, configuration.term);
         let up_to_date = |node: NodeId| usable(node) && !behind.is_some_and(|behind| behind.contains(&node));
-        let preferred = |node: NodeId| up_to_date(node) && !avoid.contains(&node);
+        let preferred =
+            |node: NodeId| up_to_date(node) && !avoid.contains(&node) && !stuck_lately.contains(&(partition, node));
         let replicas = &configuration.replicas;
         let chosen = if !cluster_state::can_serve(configuration, usable) {
             None
@@ -88,8 +91,8 @@ pub struct StuckReport {
 /// P19 (failover): replaces primaries that reported themselves stuck.
 ///
 /// - If a member has entries that the primary lacks, that member becomes the primary.
-/// - Otherwise another usable replica becomes the primary. Nodes to be avoided and nodes that the old primary couldn't
-///   reach are the last choice. `answers` says which nodes the leader has heard from lately.
+/// - Otherwise another usable replica becomes the primary. The last choice is a replica that was stuck lately itself, then one that the
+///   old primary couldn't reach, then a node to be avoided. `answers` says which nodes the leader has heard from lately.
 /// - If only a prior member has the missing entries, and the new members are not activated yet, the prior members come
 ///   back.
 /// - If no other replica is left and the primary can reach all members, it keeps the partition in a new term. P11 (one
@@ -100,6 +103,7 @@ pub fn replace_stuck(
     state: &ClusterState,
     index: &PartitionIndex,
     stuck: &BTreeMap<PartitionId, &StuckReport>,
+    stuck_lately: &BTreeSet<(PartitionId, NodeId)>,
     avoid: &BTreeSet<NodeId>,
     answers: impl Fn(NodeId) -> bool,
 ) -> Option<Change> {
@@ -115,17 +119,17 @@ pub fn replace_stuck(
         let (replicas, prior) = (&configuration.replicas, &configuration.prior);
         let usable = |node: NodeId| state.is_usable(*partition, node);
         let acceptable = |node: NodeId| node != primary && usable(node) && answers(node);
-        let reachable = |node: NodeId| acceptable(node) && !unreachable.contains(&node);
+        let drawbacks = |node: NodeId| {
+            (stuck_lately.contains(&(*partition, node)), unreachable.contains(&node), avoid.contains(&node))
+        };
+        let fewest = replicas.iter().copied().filter(|node| acceptable(*node)).map(drawbacks).min();
         let holder = holder.filter(|holder| acceptable(*holder));
         let chosen = match holder {
             Some(holder) if replicas.contains(&holder) => Some(holder),
             Some(_) if !configuration.is_activated() => None,
             // No other replica could commit either.
             _ if !state.has_majority(*partition, replicas) => None,
-            _ => chooser
-                .choose(replicas, |node| reachable(node) && !avoid.contains(&node))
-                .or_else(|| chooser.choose(replicas, reachable))
-                .or_else(|| chooser.choose(replicas, acceptable)),
+            _ => chooser.choose(replicas, |node| acceptable(node) && Some(drawbacks(node)) == fewest),
         };
         match chosen {
             Some(chosen) => {

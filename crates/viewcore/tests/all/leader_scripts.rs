@@ -12,6 +12,7 @@ use types::{
     BootNonce, ClusterId, DirectoryKey, Duty, Epoch, Incarnation, NodeId, Operation, PartitionCount, PartitionId, Term,
 };
 use viewcore::heartbeats::NodeReport;
+use viewcore::verdict::Survey;
 use viewcore::{
     Bootstrap, ClusterState, Command, Done, Effect, Event, Heartbeat, Leader, LeaderSettings, Outcome, Refusal,
     Registration, Serving, Step, Symptoms, partition_health,
@@ -371,6 +372,11 @@ impl goldenscript::Runner for World {
                 }
                 let _ = writeln!(out, "gone {:?}", leader.gone(self.now_ms, &self.state));
             }
+            // overdue: the partitions that have not been served for so long that `status` reports them.
+            "overdue" => {
+                let leader = self.leader.as_ref().ok_or("there is no leader")?;
+                let _ = writeln!(out, "overdue {:?}", Survey::new(&self.state, leader, self.now_ms).overdue);
+            }
             "status" => {
                 let none = viewcore::Heartbeats::default();
                 let health =
@@ -480,4 +486,22 @@ fn sickness() {
 #[test]
 fn slow_disks() {
     run("slow_disks");
+}
+
+/// P19 (failover). Guards against a partition that passes back and forth between two replicas that can't commit.
+#[test]
+fn guesses() {
+    run("guesses");
+}
+
+/// P37 (sick servers). Guards against blaming healthy nodes because their witnesses are cut off.
+#[test]
+fn cut_off_witnesses() {
+    run("cut_off_witnesses");
+}
+
+/// P56 (all right). Guards against reporting two short takeovers as one long outage, and against overlooking a long one.
+#[test]
+fn overdue() {
+    run("overdue");
 }

@@ -91,7 +91,8 @@ fn the_prior_members_return_if_only_they_have_the_missing_entries() {
         let unreachable = unreachable.iter().copied().map(NodeId).collect();
         let report = StuckReport { unreachable, holder: holder.map(NodeId) };
         let stuck = BTreeMap::from([(PartitionId(0), &report)]);
-        let change = replace_stuck(state, &PartitionIndex::of(state), &stuck, &BTreeSet::new(), |_| true);
+        let change =
+            replace_stuck(state, &PartitionIndex::of(state), &stuck, &BTreeSet::new(), &BTreeSet::new(), |_| true);
         let change = change.expect("the stuck primary is replaced");
         let orders: Vec<Vec<NodeId>> = change.placements.into_iter().map(|(_, order)| order).collect();
         let members = change.steps.into_iter().map(|(_, step)| step).collect::<Vec<_>>();

@@ -154,7 +154,8 @@ fn command(step: &Step, state: &ClusterState) -> Option<Command> {
             let report = StuckReport { unreachable: unreachable.clone(), holder: None };
             let stuck = BTreeMap::from([(PartitionId(*partition), &report)]);
             let index = PartitionIndex::of(state);
-            plan::replace_stuck(state, &index, &stuck, &BTreeSet::new(), |_| true).map(Command::Change)
+            plan::replace_stuck(state, &index, &stuck, &BTreeSet::new(), &BTreeSet::new(), |_| true)
+                .map(Command::Change)
         }
         Step::Register { node, incarnation, nonce } => {
             Some(Command::Register(registration(*node, *incarnation, *nonce)))
