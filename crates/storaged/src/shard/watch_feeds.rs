@@ -181,7 +181,9 @@ impl Feed {
         self.keys.values().flatten().chain(&self.prefixes).chain(&self.lagging)
     }
 
-    fn end_all(&self, code: ErrorCode) {
+    /// Sends the last positions first: the next primary may come from a snapshot, and have no entries before it.
+    fn end_all(mut self, code: ErrorCode) {
+        self.send_progress(|_| true);
         self.subscribers().for_each(|subscriber| subscriber.end(self.partition, FeedError::Refused(code)));
     }
 

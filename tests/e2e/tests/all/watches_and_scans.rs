@@ -1,19 +1,22 @@
 //! Watches, scans and keys with a TTL, while processes are killed.
 
+use crate::node_changes::{self, await_complete};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use client::{
-    Client, Coordination, Error, Options, PutOutcome, ScanOptions, Watch, WatchEvent, WatchFrom, WatchTarget,
+    Client, Coordination, Error, Leaders, Operation, Options, PutOutcome, ScanOptions, Watch, WatchEvent, WatchFrom,
+    WatchTarget,
 };
 use e2e::playground::Playground;
 use e2e::storage_node::StorageNode;
-use e2e::{Role, await_health, is_long_run};
+use e2e::{Load, Role, await_health, insist, is_long_run};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use types::{Condition, Seq};
+use types::{Condition, Duty, NodeId, Seq};
 
 const WRITERS: u64 = 16;
 /// The number of keys of each writer.
@@ -120,6 +123,32 @@ async fn watching(watch: &mut Watch) -> Result<()> {
     Ok(())
 }
 
+/// Takes each event at once. A watch that nobody reads falls behind, and the changes that it needs may then be gone.
+struct Reader(mpsc::UnboundedReceiver<Result<WatchEvent, Error>>);
+
+impl Reader {
+    async fn start(client: &Client, target: WatchTarget) -> Result<Reader> {
+        let mut watch = client.watch(target, WatchFrom::Now)?;
+        watching(&mut watch).await?;
+        let (sender, events) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            loop {
+                let event = watch.next().await;
+                let has_ended = event.is_err();
+                if sender.send(event).is_err() || has_ended {
+                    break;
+                }
+            }
+        });
+        Ok(Reader(events))
+    }
+
+    async fn next(&mut self) -> Result<WatchEvent> {
+        let event = tokio::time::timeout(SILENCE_MAX, self.0.recv()).await.context("the watch is silent")?;
+        Ok(event.context("the watch has ended")??)
+    }
+}
+
 /// Every acknowledged change must have been received, and nothing that was never written.
 fn check(seen: &Seen, written: &Written) -> Result<()> {
     for (change, value) in &written.acknowledged {
@@ -149,8 +178,7 @@ async fn watch_all(playground: &Playground) -> Result<()> {
     let watcher = Client::connect(&addresses, Options::default()).await?;
     let mut watch = watcher.watch(WatchTarget::Prefix("w-".into()), WatchFrom::Now)?;
     watching(&mut watch).await?;
-    let mut one = watcher.watch(WatchTarget::Key("w-3-7".into()), WatchFrom::Now)?;
-    watching(&mut one).await?;
+    let mut one = Reader::start(&watcher, WatchTarget::Key("w-3-7".into())).await?;
     let total = changes();
     let writers = Writers::start(&client, total);
     let seeing = tokio::spawn(see_until(watch, total));
@@ -175,13 +203,49 @@ async fn watch_all(playground: &Playground) -> Result<()> {
     let of_one = wanted.acknowledged.iter().filter(|((key, _), _)| key == "w-3-7");
     for ((_, version), value) in of_one {
         loop {
-            let WatchEvent::Changed { value: told, version: at, .. } = next(&mut one).await? else { continue };
+            let WatchEvent::Changed { value: told, version: at, .. } = one.next().await? else { continue };
             ensure!(at <= *version, "version {version} of the key is missing");
             if at == *version {
                 ensure!(told == *value, "version {version} of the key has another value");
                 break;
             }
         }
+    }
+    Ok(())
+}
+
+/// Guards against a watch that keeps up, but ends as compacted when a replica that came from a snapshot becomes primary.
+/// That needs other keys that change while its own don't.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_watch_of_quiet_keys_outlasts_a_drain() -> Result<()> {
+    let playground = Playground::start(&["--leaders", "1", "--storage", "4"], node_changes::ENVIRONMENT)?;
+    let result = watch_quiet_keys(&playground).await;
+    result.with_context(|| playground.log_tails())
+}
+
+async fn watch_quiet_keys(playground: &Playground) -> Result<()> {
+    let addresses = playground.leaders()?;
+    let client = Client::connect(&addresses, Options::default()).await?;
+    let leaders = Leaders::new(&addresses)?;
+    // Enough to trim all logs, so that partitions move as snapshots.
+    for number in 0..512 {
+        insist(|| client.put(format!("ballast-{number}"), vec![1; 8 << 10], Condition::None)).await?;
+    }
+    let mut quiet = Reader::start(&client, WatchTarget::Prefix("quiet-".into())).await?;
+    let mut load = Load::start(&client, WRITERS);
+    load.progress(200).await?;
+    for duty in [Duty::Draining, Duty::Active] {
+        let operation = Operation::SetDuty { node: NodeId(2), duty };
+        insist(|| leaders.operate(&operation)).await?;
+        await_complete(&leaders, "the move").await?;
+    }
+    load.stop_and_check(&client).await?;
+    for number in 0..256 {
+        let written = format!("quiet-{number}");
+        client.put(written.clone(), "", Condition::None).await?;
+        let event = quiet.next().await?;
+        ensure!(matches!(&event, WatchEvent::Changed { key, .. } if *key == written), "{event:?} instead of {written}");
     }
     Ok(())
 }

@@ -25,6 +25,8 @@ const NODE_EVENTS_LENGTH: usize = 4;
 /// The pauses before a partition is subscribed again.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), PAUSE_MAX);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// How long a replaced primary that is alive may take to send its last position and end the subscription.
+const HANDOVER_MAX: Duration = Duration::from_millis(250);
 
 /// The watch was dropped or has failed, so this task ends.
 #[derive(Debug)]
@@ -57,7 +59,7 @@ pub(super) struct Subscriber {
     starting: FuturesUnordered<BoxFuture<'static, (PartitionId, Result<StartPosition, Error>)>>,
     /// How many partitions have never been started.
     never_started: usize,
-    /// Partitions that are started but not subscribed, and when to subscribe them.
+    /// Partitions that are started but not subscribed at their primary, and when to subscribe them.
     unsubscribed: BTreeMap<PartitionId, Instant>,
     /// The view that the subscriptions follow.
     view: Arc<View>,
@@ -252,7 +254,9 @@ impl Subscriber {
         let mut by_node: BTreeMap<NodeId, Vec<v1::Subscription>> = BTreeMap::new();
         let due: Vec<PartitionId> = self.unsubscribed.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id).collect();
         for id in &due {
-            let Some(after) = self.partitions.get(id).and_then(|partition| partition.cursor) else { continue };
+            let Some(partition) = self.partitions.get_mut(id) else { continue };
+            let Some(after) = partition.cursor else { continue };
+            partition.subscription = None;
             let primary = view.configuration(*id).and_then(|configuration| configuration.primary());
             let Some(node) = primary.filter(|node| view.nodes.contains_key(node)) else {
                 self.unsubscribed.insert(*id, now + PAUSE_MAX);
@@ -297,16 +301,21 @@ impl Subscriber {
         number
     }
 
-    /// Moves subscriptions to the primaries of a new view.
+    /// Moves subscriptions to the primaries of a new view. A new primary may lack the entries before its snapshot, so the old
+    /// one gets time to send what it has.
     fn follow_view(&mut self, view: &Arc<View>) {
         let before = std::mem::replace(&mut self.view, view.clone());
         let now = Instant::now();
-        self.unsubscribed.values_mut().for_each(|at| *at = now);
+        let subscribed_at = |id: &PartitionId| Some(self.partitions.get(id)?.subscription?.node);
         for change in view.changes_since(&before) {
-            let Some(partition) = self.partitions.get_mut(&change.partition) else { continue };
-            let primary = change.now.primary();
-            if partition.subscription.take_if(|subscription| Some(subscription.node) != primary).is_some() {
-                self.unsubscribed.insert(change.partition, now);
+            if subscribed_at(&change.partition).is_some_and(|node| Some(node) != change.now.primary()) {
+                self.unsubscribed.entry(change.partition).or_insert(now + HANDOVER_MAX);
+            }
+        }
+        let is_alive = |node: NodeId| view.nodes.get(&node).is_some_and(|info| info.alive);
+        for (id, at) in &mut self.unsubscribed {
+            if !subscribed_at(id).is_some_and(is_alive) {
+                *at = now;
             }
         }
         self.connections.retain(|node, _| view.nodes.contains_key(node));
@@ -385,6 +394,7 @@ impl Subscriber {
         if let Some(partition) = self.partitions.get_mut(&id) {
             *partition = Partition::new(None, partition.was_started);
         }
+        self.unsubscribed.remove(&id);
         self.to_start.push_back(id);
         self.report(id, vec![WatchEvent::Restarted { partition: id }], None).await
     }
