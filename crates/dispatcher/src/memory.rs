@@ -2,7 +2,8 @@
 //! peers take them. All clients and peers of the process share it. [`divide`] sets how much there is.
 //!
 //! A client gets at most a part of what is free. So clients that don't read can't use up everything: the more they hold, the
-//! less each of them gets, and a client that has nothing yet still finds room.
+//! less each of them gets. The last value of each client may exceed its part, so the memory can still run out. Small answers are
+//! then sent anyway, and only large ones wait.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -60,6 +61,11 @@ impl SharedMemory {
     /// How many bytes one client may hold now.
     pub fn share(&self) -> usize {
         self.free() / SHARE
+    }
+
+    /// Whether a client that holds `held` bytes may get `more`. Its share is at most `share_max`.
+    pub fn admits(&self, held: usize, more: usize, share_max: usize) -> bool {
+        held + more < SMALL_BYTES || held < share_max.min(self.share())
     }
 
     /// Holds `bytes`, whether there is room or not.
@@ -136,6 +142,17 @@ mod tests {
         let waiting = tokio::spawn(MEMORY.reserve(1));
         held.set(0);
         drop(waiting.await.unwrap());
+    }
+
+    /// Guards against small requests that wait for other clients, and against large answers without a limit.
+    #[test]
+    fn only_small_amounts_fit_into_a_full_memory() {
+        static MEMORY: SharedMemory = SharedMemory::new(8 << 20);
+        assert!(MEMORY.admits(0, 2 << 20, 1 << 20) && !MEMORY.admits(1 << 20, 1, usize::MAX));
+        assert!(!MEMORY.admits(SMALL_BYTES, 1, SMALL_BYTES));
+        let _all = MEMORY.take(8 << 20);
+        assert!(MEMORY.admits(100, 100, 1 << 20));
+        assert!(!MEMORY.admits(0, SMALL_BYTES, 1 << 20) && !MEMORY.admits(SMALL_BYTES, 0, 1 << 20));
     }
 
     /// Guards against a request that waits forever because it is larger than all of a small node's memory.

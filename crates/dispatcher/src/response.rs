@@ -42,22 +42,26 @@ impl Failure {
 impl Response {
     /// The memory that it takes, about.
     pub fn bytes(&self) -> usize {
-        let value_bytes = |key: &KeyVersion| if let KeyVersion::Found(record) = key { record.value.len() } else { 0 };
-        let variable = match &self.result {
-            Ok(Answer::Found(record)) => record.value.len(),
-            Ok(Answer::Keys(keys)) => keys.iter().map(|key| OVERHEAD_BYTES + value_bytes(key)).sum(),
-            Ok(Answer::Page(page)) => {
-                let items = page.items.iter();
-                items.map(|item| OVERHEAD_BYTES + item.name.len() + item.value.as_ref().map_or(0, |it| it.len())).sum()
-            }
-            Ok(Answer::Transacted { outcome, .. }) => {
-                outcome.results.iter().map(OperationResult::value_bytes).map(|bytes| OVERHEAD_BYTES + bytes).sum()
-            }
-            Ok(_) => 0,
-            Err(failure) => failure.message.len(),
-        };
-        OVERHEAD_BYTES + variable
+        self.result.as_ref().map_or_else(|failure| OVERHEAD_BYTES + failure.message.len(), answer_bytes)
     }
+}
+
+/// The memory that an answer takes, about.
+pub fn answer_bytes(answer: &Answer) -> usize {
+    let value_bytes = |key: &KeyVersion| if let KeyVersion::Found(record) = key { record.value.len() } else { 0 };
+    let variable = match answer {
+        Answer::Found(record) => record.value.len(),
+        Answer::Keys(keys) => keys.iter().map(|key| OVERHEAD_BYTES + value_bytes(key)).sum(),
+        Answer::Page(page) => {
+            let items = page.items.iter();
+            items.map(|item| OVERHEAD_BYTES + item.name.len() + item.value.as_ref().map_or(0, |it| it.len())).sum()
+        }
+        Answer::Transacted { outcome, .. } => {
+            outcome.results.iter().map(OperationResult::value_bytes).map(|bytes| OVERHEAD_BYTES + bytes).sum()
+        }
+        _ => 0,
+    };
+    OVERHEAD_BYTES + variable
 }
 
 /// Takes the response to a single attempt.

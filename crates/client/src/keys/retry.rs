@@ -321,8 +321,8 @@ impl<'a> RetriedRequest<'a> {
         Ok(Next::RetryLater)
     }
 
-    /// P53 (recovery): whether it serves other requests. A detour would then only add to its queue, and hold up the stream of a second
-    /// node, which forwards few reads at a time. With many such detours, neither stream ever catches up.
+    /// P53 (recovery): whether it serves other requests. A detour would then only add to its queue, and wait at a second
+    /// node, which forwards few reads at a time.
     fn is_primary_busy(&self) -> bool {
         let lately = ATTEMPT_TIMEOUT_MIN.saturating_mul(1 << self.timeouts.min(10)) / 2;
         let serves =

@@ -1,5 +1,6 @@
 //! The `Kv` service: one stream for each client that uses our library, and unary calls for third-party clients.
 
+use crate::grpc::backlog::Backlog;
 use crate::grpc::{requests, watch};
 use crate::messaging::outbox::client::ClientOutbox;
 use crate::messaging::outbox::responses;
@@ -104,15 +105,16 @@ impl Kv for KvService {
     }
 }
 
-/// Reads a client's batches until it sends no more, and retries reads for whose answers there was no memory.
+/// Reads a client's batches until it sends no more, and continues the requests for whose answers there was no memory.
 async fn read(
     mut batches: Streaming<v1::RequestBatch>,
     mut principal: Principal,
     outbox: Arc<ClientOutbox>,
     admission: Arc<Admission>,
 ) {
-    let mut is_open = true;
+    let (mut backlog, mut is_open) = (Backlog::default(), true);
     loop {
+        let takes_batches = is_open && !backlog.is_full();
         let next = async {
             outbox.has_room().await;
             batches.message().await
@@ -123,8 +125,9 @@ async fn read(
                 Some(repeated) => requests::repeat(&admission, &outbox, repeated).await,
                 None => return,
             },
-            batch = next, if is_open => match batch {
-                Ok(Some(batch)) => requests::dispatch(&admission, &outbox, &mut principal, batch).await,
+            Some(delayed) = backlog.next(&outbox) => requests::resume(&admission, &outbox, delayed).await,
+            batch = next, if takes_batches => match batch {
+                Ok(Some(batch)) => requests::dispatch(&admission, &outbox, &mut backlog, &mut principal, batch).await,
                 ended => {
                     if let Err(status) = ended {
                         tracing::debug!(%status, "a client's stream broke");

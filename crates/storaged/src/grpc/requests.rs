@@ -1,5 +1,6 @@
 //! Decodes clients' requests, and routes them: in batches from a stream, or one at a time.
 
+use crate::grpc::backlog::{Backlog, Delayed};
 use crate::messaging::client_request::ClientRequest;
 use crate::messaging::outbox::client::{ClientOutbox, PENDING_MAX};
 use crate::messaging::outbox::responses;
@@ -31,6 +32,7 @@ type ByShard = Vec<Vec<(u64, ClientRequest)>>;
 pub(super) async fn dispatch(
     admission: &Admission,
     outbox: &Arc<ClientOutbox>,
+    backlog: &mut Backlog,
     principal: &mut Principal,
     batch: v1::RequestBatch,
 ) {
@@ -68,14 +70,14 @@ pub(super) async fn dispatch(
         };
         let (answer_bytes, is_repeatable) =
             (answer_bytes_max(&request.operation), is_repeatable_read(&request.operation));
+        let deadline = now.after_ms(u64::from(request.timeout_ms));
         let route = route(node, &arrival, principal, request, now);
         // A repeatable read needs no reservation, because a local shard returns it for a retry if there is no memory for the answer.
         // Another node can't do that.
         let reserves = matches!(route, Route::Elsewhere(_)) || matches!(route, Route::Here(_)) && !is_repeatable;
-        if reserves && answer_bytes > 0 && !outbox.try_reserve(number, answer_bytes) {
-            // Memory is freed when earlier requests are answered, so those must go to their shards before this one waits.
-            send(node, outbox, &mut by_shard).await;
-            outbox.reserve(number, answer_bytes).await;
+        if reserves && answer_bytes > 0 && !(backlog.is_empty() && outbox.try_reserve(number, answer_bytes)) {
+            backlog.push(Delayed { number, answer_bytes, deadline, route, view: view.clone() });
+            continue;
         }
         match route {
             Route::Here(request) => by_shard[node.shards.index_of(request.partition)].push((number, request)),
@@ -87,7 +89,29 @@ pub(super) async fn dispatch(
     if batch.awaits_receipt && by_shard.iter().all(Vec::is_empty) {
         outbox.wake();
     }
-    send(node, outbox, &mut by_shard).await;
+    send(node, outbox, by_shard).await;
+}
+
+/// Sends on a request that has got its reservation, unless its deadline has passed.
+pub(super) async fn resume(admission: &Admission, outbox: &Arc<ClientOutbox>, request: Delayed) {
+    // Until the node is accepted, it routes no request.
+    let Some(node) = admission.node() else { return };
+    let Delayed { number, deadline, route, view, .. } = request;
+    let left_ms = deadline.0.saturating_sub(node.clock.now().0);
+    match route {
+        Route::Refused(refusal) => outbox.answer_now(number, refusal),
+        _ if left_ms == 0 => {
+            outbox.answer_now(number, refusal(node.identity.node, None, None, ErrorCode::DeadlineExceeded, None));
+        }
+        Route::Here(request) => {
+            let shard = node.shards.at(node.shards.index_of(request.partition));
+            shard.send(ShardInput::ClientRequests { outbox: outbox.clone(), requests: vec![(number, request)] }).await;
+        }
+        Route::Elsewhere(mut request) => {
+            request.timeout_ms = u32::try_from(left_ms).unwrap_or(TIMEOUT_MAX_MS);
+            forward(node, &view, request, ReplyTo::Stream(outbox.clone(), number));
+        }
+    }
 }
 
 /// Retries the reads that a shard returned because there was no memory for their answers.
@@ -98,13 +122,12 @@ pub(super) async fn repeat(admission: &Admission, outbox: &Arc<ClientOutbox>, re
     for (number, request) in requests {
         by_shard[node.shards.index_of(request.partition)].push((number, request));
     }
-    send(node, outbox, &mut by_shard).await;
+    send(node, outbox, by_shard).await;
 }
 
-async fn send(node: &AcceptedNode, outbox: &Arc<ClientOutbox>, by_shard: &mut ByShard) {
-    for (index, requests) in by_shard.iter_mut().enumerate().filter(|(_, requests)| !requests.is_empty()) {
-        let (outbox, requests) = (outbox.clone(), std::mem::take(requests));
-        node.shards.at(index).send(ShardInput::ClientRequests { outbox, requests }).await;
+async fn send(node: &AcceptedNode, outbox: &Arc<ClientOutbox>, by_shard: ByShard) {
+    for (index, requests) in by_shard.into_iter().enumerate().filter(|(_, requests)| !requests.is_empty()) {
+        node.shards.at(index).send(ShardInput::ClientRequests { outbox: outbox.clone(), requests }).await;
     }
 }
 

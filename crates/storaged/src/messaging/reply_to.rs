@@ -35,7 +35,7 @@ impl ReplyTo {
     /// Whether a shard may read another value for this client. `more` is the size of the values that it has read but not yet queued.
     pub(crate) fn has_room(&self, more: usize) -> bool {
         match self {
-            ReplyTo::Stream(outbox, _) => outbox.has_room_for_answers(more),
+            ReplyTo::Stream(outbox, _) => outbox.has_room_for_answer(more, 0),
             ReplyTo::Call(slot) => slot.has_room(more),
         }
     }

@@ -21,7 +21,7 @@ const FORWARDING_MS: u32 = 20;
 pub(crate) struct Forwarded {
     pub(super) partition: PartitionId,
     pub(super) operation: ClientOperation,
-    pub(super) timeout_ms: u32,
+    pub(crate) timeout_ms: u32,
     pub(super) sender: Sender,
     /// P17 (confirmed reads): the term for which this node vouches.
     pub(super) vouched_term: Option<Term>,

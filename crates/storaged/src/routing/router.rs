@@ -30,6 +30,16 @@ pub(crate) enum Route {
     Refused(Response),
 }
 
+impl Route {
+    pub(crate) fn operation(&self) -> Option<&ClientOperation> {
+        match self {
+            Route::Here(request) => Some(&request.operation),
+            Route::Elsewhere(request) => Some(&request.operation),
+            Route::Refused(_) => None,
+        }
+    }
+}
+
 pub(crate) fn route(
     node: &AcceptedNode,
     ViewOnArrival { view, vouching_node }: &ViewOnArrival,

@@ -45,16 +45,17 @@ impl ReadKeys {
 
 impl PendingRequest {
     /// Gives a read back to its client's stream if the client has no capacity for the answer. Otherwise returns the request.
-    pub(crate) fn give_back(mut self) -> Option<PendingRequest> {
+    pub(crate) fn give_back(mut self, answer_bytes: usize) -> Option<PendingRequest> {
         let ReplyTo::Stream(outbox, number) = &self.reply_to else { return Some(self) };
-        // The replica reads values that are still in the log without checking the capacity, so check it again here.
-        let operation = match self.reads.take().filter(|_| self.no_room.get() || !outbox.has_room_for_answers(0)) {
+        // Only now is the size known. And the replica reads values that are still in the log without checking the capacity.
+        let has_room = || !self.no_room.get() && outbox.has_room_for_answer(0, answer_bytes);
+        let operation = match self.reads.take().filter(|_| !has_room()) {
             Some(ReadKeys::One(key)) => ClientOperation::Get(key),
             Some(ReadKeys::Several(keys)) => ClientOperation::Collect(keys),
             None => return Some(self),
         };
         let (partition, deadline) = (self.partition, self.deadline);
-        outbox.give_back(*number, ClientRequest::new(partition, operation, deadline));
+        outbox.give_back(*number, ClientRequest::new(partition, operation, deadline), answer_bytes);
         None
     }
 }

@@ -5,6 +5,7 @@
 mod clocks;
 mod cluster;
 mod fencing;
+mod forwarding;
 mod http;
 mod known_view;
 mod message_limits;

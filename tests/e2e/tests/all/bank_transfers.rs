@@ -117,29 +117,27 @@ async fn teller(client: Client, bank: Arc<Bank>, number: u64) -> Result<()> {
     Ok(())
 }
 
-/// The total of all accounts; `None` if the read was not answered in time.
-async fn audit(client: &Client, bank: &Bank) -> Result<Option<i64>> {
+/// The total of all accounts.
+async fn audit(client: &Client, bank: &Bank) -> Result<i64> {
     let accounts: Vec<Bytes> = (0..ACCOUNTS).map(account).collect();
-    match client.read_together(&accounts).await {
-        Ok(found) => {
-            let mut sum = 0;
-            for found in &found {
-                let (balance, transfer) = held(found.as_ref())?;
-                bank.see(transfer);
-                sum += balance;
-            }
-            Ok(Some(sum))
-        }
-        Err(Error::NotDone { .. }) => Ok(None),
-        Err(error) => Err(error.into()),
+    let mut sum = 0;
+    for found in &client.read_together(&accounts).await? {
+        let (balance, transfer) = held(found.as_ref())?;
+        bank.see(transfer);
+        sum += balance;
     }
+    Ok(sum)
 }
 
 async fn auditor(client: Client, bank: Arc<Bank>) -> Result<()> {
     while !bank.stop.load(Ordering::Relaxed) {
-        if let Some(sum) = audit(&client, &bank).await? {
-            ensure!(sum == ACCOUNTS as i64 * EACH, "the total is {sum}");
-            bank.audits.fetch_add(1, Ordering::Relaxed);
+        match audit(&client, &bank).await {
+            Ok(sum) => {
+                ensure!(sum == ACCOUNTS as i64 * EACH, "the total is {sum}");
+                bank.audits.fetch_add(1, Ordering::Relaxed);
+            }
+            Err(error) if matches!(error.downcast_ref(), Some(Error::NotDone { .. })) => {}
+            Err(error) => return Err(error),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -192,7 +190,7 @@ async fn transfer(playground: &Playground) -> Result<()> {
         ended??;
     }
     await_health(&client).await?;
-    let sum = audit(&client, &bank).await?.context("the last audit was not answered")?;
+    let sum = audit(&client, &bank).await.context("the last audit")?;
     ensure!(sum == ACCOUNTS as i64 * EACH, "at the end the total is {sum}");
     let (seen, refused) = (bank.seen.lock().expect("all have ended"), bank.refused.lock().expect("all have ended"));
     if let Some(both) = seen.intersection(&refused).next() {

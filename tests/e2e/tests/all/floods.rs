@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use client::{Client, Connector, Leaders, Options};
+use client::{Client, Connector, Leaders, Options, WatchEvent, WatchFrom, WatchTarget};
 use e2e::http_client::open;
 use e2e::{Playground, Process, Role};
 use futures::future::{poll_fn, try_join_all};
@@ -63,6 +63,33 @@ async fn flood(playground: &Playground) -> Result<()> {
     let peak = peak_memory_kib(&node)?;
     ensure!(peak < MEMORY_KIB_MAX, "the node took {} MiB", peak >> 10);
     drop((held, connections));
+    Ok(())
+}
+
+/// Guards against small requests that wait until the node disconnects the clients that have used up its memory for answers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_answers_leave_when_unread_ones_fill_the_memory() -> Result<()> {
+    /// Each holds at least one value, and the node has 16 MiB for all streams.
+    const UNREAD: usize = 24;
+    let environment = [("DHT_PARTITIONS", "4"), ("DHT_MEMORY", "256MiB")];
+    let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &environment)?;
+    let node = playground.of(Role::Storaged)?.remove(0);
+    let client = Client::connect(&playground.leaders()?, Options::default()).await?;
+    let keys = ["large".to_owned()];
+    client.put(keys[0].clone(), vec![b'v'; VALUE_BYTES_MAX], Condition::None).await?;
+    let mut watch = client.watch(WatchTarget::Key("small".into()), WatchFrom::Now)?;
+    while watch.next().await? != WatchEvent::Watching {}
+    let mut held = Vec::new();
+    for number in 0..UNREAD {
+        held.push(unread_reads(&node, &keys).await?);
+        client.put("small", number.to_string(), Condition::None).await?;
+        let found = client.get("small").await.with_context(|| format!("beside {} unread streams", held.len()))?;
+        ensure!(found.is_some_and(|found| found.value == number.to_string()));
+        let event = tokio::time::timeout(Duration::from_secs(10), watch.next()).await.context("the watch waits")??;
+        ensure!(matches!(event, WatchEvent::Changed { .. }), "{event:?}");
+    }
+    drop(held);
+    ensure!(client.get(keys[0].clone()).await.context("after the unread streams have ended")?.is_some());
     Ok(())
 }
 
@@ -165,8 +192,10 @@ async fn unread_reads(node: &Process, keys: &[String]) -> Result<Unread> {
         v1::Request { number, operation: Some(Operation::Get(v1::Get { key })), ..Default::default() }
     };
     let batch = v1::RequestBatch { requests: (0..REQUESTS).map(request).collect(), ..Default::default() };
-    let batches = stream::iter([batch]).chain(stream::pending());
-    Ok(Box::new(connect(node).await?.stream(batches).await?))
+    // The stream stays open for as long as requests can follow, even if the answers are dropped.
+    let (open, closed) = tokio::sync::oneshot::channel::<()>();
+    let batches = stream::iter([batch]).chain(stream::pending()).take_until(closed);
+    Ok(Box::new((connect(node).await?.stream(batches).await?, open)))
 }
 
 /// Subscriptions to partitions that don't exist: each is refused with a message.

@@ -123,7 +123,7 @@ async fn watching(watch: &mut Watch) -> Result<()> {
     Ok(())
 }
 
-/// Takes each event at once. A watch that nobody reads falls behind, and the changes that it needs may then be gone.
+/// Takes each event at once. If a test stops reading a watch, the nodes may drop changes that the watch still needs.
 struct Reader(mpsc::UnboundedReceiver<Result<WatchEvent, Error>>);
 
 impl Reader {

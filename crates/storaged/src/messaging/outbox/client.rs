@@ -9,7 +9,7 @@
 //! - A shard reads no value for a client with [`ANSWER_BYTES_MAX`] waiting. It gives the request back, and the stream's task
 //!   repeats it when the client has read.
 //! - If a request can't be given back, because another thread or node answers it, the stream's task first reserves memory for
-//!   the largest possible answer.
+//!   the largest possible answer. Reservations hold up only the requests that need one too.
 
 use crate::messaging::client_request::ClientRequest;
 use dispatcher::Response;
@@ -43,6 +43,8 @@ pub(crate) struct ClientOutbox {
     room: Notify,
     /// Notified when requests can be repeated, or the stream is over.
     repeat: Notify,
+    /// Notified when a reservation that was refused may fit.
+    reservation: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -58,9 +60,13 @@ struct State {
     /// The bytes reserved for answers that another thread or node produces, by request number. Each reservation is one item.
     reserved: HashMap<u64, Vec<usize>>,
     reserved_bytes: usize,
+    /// The last reservation was refused.
+    awaits_reservation: bool,
     memory: Held,
     /// Reads that a shard gave back, because the client had no capacity for their answers.
     given_back: Vec<(u64, ClientRequest)>,
+    /// The largest of those answers, as far as they were read.
+    given_back_bytes: usize,
     /// The number of batches sent so far.
     batches: u64,
     /// The number of requests whose answers have not been sent.
@@ -77,7 +83,7 @@ struct State {
 impl State {
     /// Whether the client must read before it may send more.
     fn is_full(&self) -> bool {
-        !self.given_back.is_empty() || !self.has_room_for_answers(0) || self.has_too_many_requests()
+        !self.given_back.is_empty() || !self.has_room_for_answer(0, 0) || self.has_too_many_requests()
     }
 
     fn has_too_many_requests(&self) -> bool {
@@ -98,8 +104,14 @@ impl State {
         self.answer_bytes + self.sending_bytes + self.reserved_bytes
     }
 
-    fn has_room_for_answers(&self, more: usize) -> bool {
-        self.held_bytes() + more < ANSWER_BYTES_MAX.min(STREAMS.share())
+    fn has_room_for_answer(&self, unqueued: usize, bytes: usize) -> bool {
+        STREAMS.admits(self.answer_bytes + self.sending_bytes + unqueued, bytes, ANSWER_BYTES_MAX)
+    }
+
+    /// A client that reads its answers may always have one reservation.
+    fn has_room_for_reservation(&self, bytes: usize) -> bool {
+        self.reserved_bytes == 0 && self.has_room_for_answer(0, 0)
+            || self.held_bytes() + bytes < ANSWER_BYTES_MAX.min(STREAMS.share())
     }
 
     fn is_over(&self) -> bool {
@@ -146,6 +158,7 @@ impl ClientOutbox {
         let mut state = self.lock();
         state.release(number);
         if state.gone {
+            state.count_memory();
             state.remove_pending(1);
             return false;
         }
@@ -172,9 +185,10 @@ impl ClientOutbox {
         state.receipt.take()
     }
 
-    /// Whether a shard may read another value for this client. `more` is the size of the values that it has read but not yet queued.
-    pub(crate) fn has_room_for_answers(&self, more: usize) -> bool {
-        self.lock().has_room_for_answers(more)
+    /// Whether a shard may add an answer of `bytes`, which is 0 before it has read the value. `unqueued` is the size of the other values
+    /// that it has read.
+    pub(crate) fn has_room_for_answer(&self, unqueued: usize, bytes: usize) -> bool {
+        self.lock().has_room_for_answer(unqueued, bytes)
     }
 
     /// Bytes of answers that are queued, being sent or reserved.
@@ -184,12 +198,14 @@ impl ClientOutbox {
     }
 
     /// Takes back a read that a shard did not answer, because the client had no capacity for the answer. It is repeated later.
-    pub(crate) fn give_back(&self, number: u64, request: ClientRequest) {
+    pub(crate) fn give_back(&self, number: u64, request: ClientRequest, answer_bytes: usize) {
         let mut state = self.lock();
         if state.gone {
             state.remove_pending(1);
             return;
         }
+        let largest = if state.given_back.is_empty() { 0 } else { state.given_back_bytes };
+        state.given_back_bytes = largest.max(answer_bytes);
         state.given_back.push((number, request));
         drop(state);
         self.repeat.notify_one();
@@ -203,7 +219,7 @@ impl ClientOutbox {
                 if state.is_over() {
                     return None;
                 }
-                if !state.given_back.is_empty() && state.has_room_for_answers(0) {
+                if !state.given_back.is_empty() && state.has_room_for_answer(0, state.given_back_bytes) {
                     let count = state.given_back.len().min(REPEATED_MAX);
                     return Some(state.given_back.drain(..count).collect());
                 }
@@ -216,8 +232,8 @@ impl ClientOutbox {
     /// Reserves memory for an answer of up to `bytes`. Returns false if there is not enough now.
     pub(crate) fn try_reserve(&self, number: u64, bytes: usize) -> bool {
         let mut state = self.lock();
-        // A client that holds nothing may always have one answer.
-        if state.held_bytes() > 0 && !state.has_room_for_answers(bytes) && !state.gone {
+        state.awaits_reservation = !state.has_room_for_reservation(bytes);
+        if state.awaits_reservation {
             return false;
         }
         state.reserved.entry(number).or_default().push(bytes);
@@ -229,7 +245,7 @@ impl ClientOutbox {
     /// Like [`ClientOutbox::try_reserve`], but waits until there is enough memory.
     pub(crate) async fn reserve(&self, number: u64, bytes: usize) {
         while !self.try_reserve(number, bytes) {
-            wait_for_change(&self.room, true).await;
+            wait_for_change(&self.reservation, true).await;
         }
     }
 
@@ -299,6 +315,9 @@ impl ClientOutbox {
         let mut state = self.lock();
         // The transport asks for the next batch when it has sent the previous one.
         state.sending_bytes = 0;
+        if state.awaits_reservation {
+            self.reservation.notify_one();
+        }
         if state.answers.is_empty() {
             state.count_memory();
             if state.is_over() || !state.given_back.is_empty() {
@@ -401,6 +420,15 @@ mod tests {
         connection.answer_now(1, found(1));
         assert!(poll_fn(|context| connection.poll_answers(context)).await.is_some());
         connection.has_room().await;
+    }
+
+    /// Guards against a client that is served nothing while one of its transactions waits for locks.
+    #[test]
+    fn a_reservation_delays_no_read() {
+        let connection = ClientOutbox::default();
+        connection.requests_taken(1, 0);
+        assert!(connection.try_reserve(1, ANSWER_BYTES_MAX) && !connection.try_reserve(2, 1));
+        assert!(!connection.lock().is_full() && connection.has_room_for_answer(0, 100));
     }
 
     /// Guards against answers that are kept for a client that has gone, and against a reader that waits for it forever.

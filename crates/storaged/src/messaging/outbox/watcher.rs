@@ -80,7 +80,11 @@ struct State {
 
 impl State {
     fn is_full(&self) -> bool {
-        self.bytes >= QUEUE_BYTES_MAX.min(STREAMS.share())
+        !self.has_room_for(0)
+    }
+
+    fn has_room_for(&self, bytes: usize) -> bool {
+        STREAMS.admits(self.bytes, bytes, QUEUE_BYTES_MAX)
     }
 
     fn count_memory(&mut self) {
@@ -171,17 +175,17 @@ impl WatcherOutbox {
 
     /// Adds a part. Even a full queue takes the end of a subscription.
     fn push(&self, part: v1::WatchPart) -> Push {
-        let mut state = self.lock();
+        let (bytes, mut state) = (part_bytes(&part), self.lock());
         if state.gone {
             return Push::Gone;
         }
         if part.end.is_some() {
             state.subscriptions = state.subscriptions.saturating_sub(1);
-        } else if state.is_full() {
+        } else if !state.has_room_for(bytes) {
             state.refused = true;
             return Push::Full;
         }
-        state.bytes += part_bytes(&part);
+        state.bytes += bytes;
         state.count_memory();
         state.parts.push(part);
         drop(state);

@@ -11,7 +11,7 @@ use crate::messaging::outbox::responses::REUSED_ID;
 use crate::messaging::reply_to::{ReplyTo, refusal};
 use crate::messaging::reports::request_counts::Answered;
 use crate::messaging::shard_inbox::{HeldPartition, HeldWrites};
-use dispatcher::{Failure, Response};
+use dispatcher::{Failure, Response, answer_bytes};
 use replcore::{Answer, Event, Proposal, RequestDigest, RequestHandle, RoleSummary, TransactionProposal};
 use std::cell::Cell;
 use types::{ErrorCode, PartitionId, Stamp};
@@ -109,7 +109,8 @@ impl Shard {
     /// Sends a replica's answer to the client.
     pub(super) fn reply(&mut self, handle: RequestHandle, mut answer: Answer) {
         // A request that was answered already is gone.
-        let Some(request) = self.requests.pending.take(handle).and_then(PendingRequest::give_back) else { return };
+        let Some(request) = self.requests.pending.take(handle) else { return };
+        let Some(request) = request.give_back(answer_bytes(&answer)) else { return };
         match &mut answer {
             Answer::Error(code) => return self.refuse(request.reply_to, request.partition, *code, None),
             Answer::ReusedId => {
