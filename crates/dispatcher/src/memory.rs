@@ -1,9 +1,9 @@
 //! Memory for what waits in this node: requests until they are answered, answers until clients read them, and messages until
 //! peers take them. All clients and peers of the process share it. [`divide`] sets how much there is.
 //!
-//! A client gets at most a part of what is free. So clients that don't read can't use up everything: the more they hold, the
-//! less each of them gets. The last value of each client may exceed its part, so the memory can still run out. Small answers are
-//! then sent anyway, and only large ones wait.
+//! A client gets at most a part of what is free. So the more that clients hold without reading, the less each of them gets. The
+//! last value of each client may exceed its part, so the memory can run out. Small answers are then sent anyway. Large ones wait,
+//! and so do reservations.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

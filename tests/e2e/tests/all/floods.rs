@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::Write;
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use types::Condition;
 use types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use wire::v1;
@@ -87,6 +87,11 @@ async fn small_answers_leave_when_unread_ones_fill_the_memory() -> Result<()> {
         ensure!(found.is_some_and(|found| found.value == number.to_string()));
         let event = tokio::time::timeout(Duration::from_secs(10), watch.next()).await.context("the watch waits")??;
         ensure!(matches!(event, WatchEvent::Changed { .. }), "{event:?}");
+    }
+    // Otherwise each new stream could take memory beyond the limit. The unread streams may need a moment to fill it.
+    let until = Instant::now() + Duration::from_secs(60);
+    while answers_a_scan(&node).await? {
+        ensure!(Instant::now() < until, "scans get memory although none is free");
     }
     drop(held);
     ensure!(client.get(keys[0].clone()).await.context("after the unread streams have ended")?.is_some());
@@ -196,6 +201,14 @@ async fn unread_reads(node: &Process, keys: &[String]) -> Result<Unread> {
     let (open, closed) = tokio::sync::oneshot::channel::<()>();
     let batches = stream::iter([batch]).chain(stream::pending()).take_until(closed);
     Ok(Box::new((connect(node).await?.stream(batches).await?, open)))
+}
+
+/// Whether a scan on a new stream is answered within a second. It has to reserve memory for a page.
+async fn answers_a_scan(node: &Process) -> Result<bool> {
+    let request = v1::Request { operation: Some(Operation::Scan(v1::Scan::default())), ..Default::default() };
+    let batch = v1::RequestBatch { requests: vec![request], ..Default::default() };
+    let mut answers = connect(node).await?.stream(stream::iter([batch])).await?.into_inner();
+    Ok(tokio::time::timeout(Duration::from_secs(1), answers.message()).await.is_ok())
 }
 
 /// Subscriptions to partitions that don't exist: each is refused with a message.

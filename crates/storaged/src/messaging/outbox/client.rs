@@ -108,9 +108,9 @@ impl State {
         STREAMS.admits(self.answer_bytes + self.sending_bytes + unqueued, bytes, ANSWER_BYTES_MAX)
     }
 
-    /// A client that reads its answers may always have one reservation.
+    /// A single reservation may exceed the client's share, like a single answer.
     fn has_room_for_reservation(&self, bytes: usize) -> bool {
-        self.reserved_bytes == 0 && self.has_room_for_answer(0, 0)
+        self.reserved_bytes == 0 && self.has_room_for_answer(0, bytes)
             || self.held_bytes() + bytes < ANSWER_BYTES_MAX.min(STREAMS.share())
     }
 
