@@ -3,6 +3,7 @@
 use super::answer::{answer, bad_request, refusal};
 use super::input::{GetBody, parse};
 use super::principals::denial;
+use super::turns;
 use axum::body::Body;
 use axum::extract::{FromRequest, Request};
 use axum::http::{Method, StatusCode, header};
@@ -11,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use client::Client;
 use daemon::gate::Principal;
-use dispatcher::{Answer, Answered, Dispatcher, Operation, Patience, Status};
+use dispatcher::{Answer, Answered, Dispatcher, Operation, Patience, Status, answer_bytes};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +54,9 @@ impl Gateway {
     }
 
     pub(super) async fn call(&self, principal: &Principal, operation: Operation) -> Answered {
-        self.dispatcher.call(principal, operation, PATIENCE).await
+        let response = self.dispatcher.call(principal, operation, PATIENCE).await;
+        turns::wait(response.result.as_ref().map_or(0, answer_bytes)).await;
+        response
     }
 
     /// A client for a principal who may do all of these. It may have this node's permissions, so use it for nothing else.
@@ -152,6 +155,7 @@ impl<S: Send + Sync> FromRequest<S> for TextBody {
     async fn from_request(request: Request, state: &S) -> Result<TextBody, Response> {
         let method = request.method().clone();
         let body = Bytes::from_request(request, state).await.map_err(IntoResponse::into_response)?;
+        turns::wait(body.len()).await;
         let wrong = |error| bad_request(method.as_str(), &format!("the body is not understood: {error}"));
         daemon::input::decode_bytes(body).map(TextBody).map_err(wrong)
     }

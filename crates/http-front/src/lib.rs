@@ -34,6 +34,7 @@ mod principals;
 mod shards;
 mod transactions;
 mod ttls;
+mod turns;
 mod view_change;
 mod watch;
 

@@ -178,18 +178,25 @@ pub async fn ready_events(
     let (mut events, mut bytes) = (Vec::new(), 0);
     let mut next = tokio::time::timeout(patience, watch.next()).await.ok().transpose()?;
     while let Some(event) = next {
-        let mut is_within_entry = false;
-        match &event {
-            WatchEvent::Present { key, value, .. } => bytes += key.len() + value.len(),
-            WatchEvent::Changed { key, value, version, .. } => {
-                bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-                is_within_entry = watch.cursor().positions.get(&count.partition_of(key)).is_some_and(|at| at < version);
+        let is_within_entry = match &event {
+            WatchEvent::Changed { key, version, .. } => {
+                watch.cursor().positions.get(&count.partition_of(key)).is_some_and(|at| at < version)
             }
-            WatchEvent::Watching | WatchEvent::Restarted { .. } => {}
-        }
-        bytes += size_of::<WatchEvent>();
+            _ => false,
+        };
+        bytes += event_bytes(&event);
         events.push(event);
         next = (bytes < BURST_BYTES || is_within_entry).then(|| watch.next().now_or_never()?.ok()).flatten();
     }
     Ok(events)
+}
+
+/// The memory that an event takes, about.
+pub fn event_bytes(event: &WatchEvent) -> usize {
+    let variable = match event {
+        WatchEvent::Present { key, value, .. } => key.len() + value.len(),
+        WatchEvent::Changed { key, value, .. } => key.len() + value.as_ref().map_or(0, Bytes::len),
+        WatchEvent::Watching | WatchEvent::Restarted { .. } => 0,
+    };
+    size_of::<WatchEvent>() + variable
 }

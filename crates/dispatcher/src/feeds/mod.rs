@@ -7,7 +7,7 @@
 mod feed;
 mod targets;
 
-pub use feed::{Audience, BURST_BYTES, Feed, Listeners, Seat, ready_events};
+pub use feed::{Audience, BURST_BYTES, Feed, Listeners, Seat, event_bytes, ready_events};
 pub use targets::{covers, names_of};
 
 use crate::ClusterClient;

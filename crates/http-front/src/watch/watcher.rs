@@ -6,13 +6,14 @@
 use super::burst::Burst;
 use super::event_id::Watched;
 use super::feed::{Behind, Changes, Listener, Taken, is_through};
+use crate::turns;
 use bytes::Bytes;
 use client::json::watch_event;
 use client::{Error, WatchEvent, WatchFrom, WatchTarget};
 use daemon::connections::{ConnectionHandle, files_max};
 use daemon::gate::Principal;
 use dispatcher::ClusterClient;
-use dispatcher::feeds::{Feeds, ready_events};
+use dispatcher::feeds::{Feeds, event_bytes, ready_events};
 use serde_json::json;
 use std::convert::Infallible;
 use std::pin::pin;
@@ -153,7 +154,10 @@ impl Watcher {
         let (mut watch, mut is_watching) = (client.watch(self.target.clone(), from)?, false);
         loop {
             let mut burst = Burst::default();
-            for event in self.waiting_for(ready_events(&mut watch, client.view().partition_count, LOOK_EVERY)).await?? {
+            let events =
+                self.waiting_for(ready_events(&mut watch, client.view().partition_count, LOOK_EVERY)).await??;
+            turns::wait(events.iter().map(event_bytes).sum()).await;
+            for event in events {
                 is_watching |= event == WatchEvent::Watching;
                 match event {
                     WatchEvent::Restarted { .. } => return Err(End::Lost(String::new())),

@@ -9,7 +9,7 @@ use futures::future::{poll_fn, try_join_all};
 use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use types::Condition;
@@ -95,6 +95,36 @@ async fn small_answers_leave_when_unread_ones_fill_the_memory() -> Result<()> {
     }
     drop(held);
     ensure!(client.get(keys[0].clone()).await.context("after the unread streams have ended")?.is_some());
+    Ok(())
+}
+
+/// Guards against a node that encodes all large answers over HTTP in one go, and meanwhile sends no heartbeat and no other answer.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn small_requests_pass_between_large_http_answers() -> Result<()> {
+    const LARGE: usize = 30;
+    let environment = [("DHT_PARTITIONS", "4"), ("DHT_SHARDS", "1")];
+    let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &environment)?;
+    let node = playground.of(Role::Storaged)?.remove(0);
+    let client = Client::connect(&playground.leaders()?, Options::default()).await?;
+    // JSON escapes each byte.
+    client.put("large", vec![b'\n'; VALUE_BYTES_MAX], Condition::None).await?;
+    let mut waiting = (0..LARGE).map(|_| TcpStream::connect(&node.http)).collect::<Result<Vec<_>, _>>()?;
+    for connection in &mut waiting {
+        connection.write_all(b"GET /kvs/keys/large HTTP/1.1\r\nhost: localhost\r\n\r\n")?;
+        connection.set_nonblocking(true)?;
+    }
+    while !waiting.is_empty() {
+        ensure!(client.get("small").await?.is_none());
+        let mut status = [0; 12];
+        let mut answered = 0;
+        for connection in waiting.extract_if(.., |connection| connection.peek(&mut [0]).is_ok()) {
+            (&connection).read_exact(&mut status)?;
+            ensure!(&status == b"HTTP/1.1 200", "{}", status.escape_ascii());
+            answered += 1;
+        }
+        ensure!(answered < LARGE / 3, "a small get has waited for {answered} large answers");
+    }
     Ok(())
 }
 
