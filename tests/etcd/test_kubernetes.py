@@ -76,6 +76,10 @@ class Kubernetes:
             return None
 
     def lists_sent_to_etcd(self):
+        """Call this only while both fronts run. The API server asks a random one for its size, and waits 20 s for a dead one.
+
+        Meanwhile its pauses between attempts to reconnect grow so long that it can't use either front when the other one dies.
+        """
         with self.open("/metrics") as answer:
             lines = [line for line in answer if line.startswith(b"etcd_requests_total") and b'"list"' in line and b"configmaps" in line]
         return sum(int(line.split()[-1]) for line in lines)
@@ -105,8 +109,8 @@ def test_kubernetes(cluster):
     maps = [kube.call(MAPS, "POST", {"metadata": {"name": f"map-{number:02}"}}) for number in range(30)]
     watch = cluster.stack.enter_context(kube.open(f"{MAPS}?watch=1&resourceVersion={version(maps[-1])}"))
 
+    lists = kube.lists_sent_to_etcd()
     for turn, _ in enumerate(cluster.failures()):
-        lists = kube.lists_sent_to_etcd()
         pages = [kube.call(f"{MAPS}?limit=7")]
         added = kube.call(MAPS, "POST", {"metadata": {"name": f"new-{turn}"}})
         changed = kube.call(f"{MAPS}/{maps[-1]['metadata']['name']}", "PATCH", {"data": {"turn": str(turn)}})
@@ -118,7 +122,6 @@ def test_kubernetes(cluster):
         while "continue" in pages[-1]["metadata"]:
             pages.append(kube.call(next_page(pages[-1])))
         assert [item["metadata"] for page in pages for item in page["items"]] == [item["metadata"] for item in maps]
-        assert kube.lists_sent_to_etcd() >= lists + len(pages)
         maps[-2:] = [changed, added]
 
         events = [json.loads(watch.readline()) for _ in range(3)]
@@ -127,12 +130,14 @@ def test_kubernetes(cluster):
 
         cluster.run(cluster.etcdctl(f"compaction {version(events[2]['object'])}"))
         assert kube.status(next_page(pages[0])) == 410
+        lists += len(pages) + 1
         with kube.open(f"{MAPS}?watch=1&resourceVersion={version(pages[0])}") as late:
             assert json.loads(late.readline())["object"]["code"] == 410
 
         kube.call(f"{DEPLOYMENTS}/web", "PATCH", {"spec": {"replicas": turn + 2}})
         until(lambda turn=turn: len(kube.call(f"{CORE}/pods")["items"]) == turn + 2)
 
+    assert kube.lists_sent_to_etcd() >= lists
     assert controllers.poll() is None, "the controller manager exits when it loses its lease"
     end(controllers)
 
