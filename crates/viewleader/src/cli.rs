@@ -144,3 +144,20 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
 pub fn main_in(environment: Environment, arguments: Vec<OsString>) -> ExitCode {
     main_with("viewleader", start(environment, arguments))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against the advice to list `0.0.0.0` in `--peers`, where no other machine could reach it.
+    #[test]
+    fn a_member_that_listens_everywhere_is_told_to_advertise_its_address() {
+        let validate = |more: &[&str]| {
+            let flags = ["viewleader", "--listen=0.0.0.0:39000", "--peers=a:39000,b:39000,c:39000"];
+            Flags::parse_from(flags.iter().chain(more)).config(Environment::default()).unwrap().validated()
+        };
+        let error = validate(&[]).unwrap_err().to_string();
+        assert!(error.contains("set --advertise to this member's address"), "{error}");
+        assert_eq!(validate(&["--advertise=b:39000"]).unwrap().advertise, "b:39000");
+    }
+}

@@ -117,7 +117,7 @@ impl Config {
         }
         if !self.peers.is_empty() && !self.peers.contains(&self.advertise) {
             return wrong(format!(
-                "--advertise {} is not in --peers {}; add it there, and use the same list on every member",
+                "--advertise {} is not in --peers {}; set --advertise to this member's address, and list that in --peers on every member",
                 self.advertise,
                 self.peers.join(",")
             ));
