@@ -88,7 +88,7 @@ def ensure_namespace(cluster, record, has_history):
 
 
 def an_hour_after(written_s):
-    """Variables that set the calendar back, because certificates and TTLs end."""
+    """Variables that set the wall clock back, because certificates and TTLs end."""
     # Don't ask the `faketime` command: it fails if a killed server had its process ID, and left a semaphore of that name.
     library = next((str(path) for pattern in LIBFAKETIME for path in Path("/usr").glob(pattern)), None)
     assert library, "libfaketime is missing: apt-get install faketime"
@@ -100,9 +100,9 @@ def check(dhtctl, archive):
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         subprocess.run(["tar", "-xf", archive, "-C", directory, "--no-same-owner"], check=True)
-        calendar = an_hour_after(int((directory / "time").read_text()))
+        wall_clock = an_hour_after(int((directory / "time").read_text()))
         for kind in (kind for kind in KINDS if (directory / kind).exists()):
-            stopped = playground(dhtctl, directory, kind, **calendar)
+            stopped = playground(dhtctl, directory, kind, **wall_clock)
             nodes = [flag for node in (directory / kind).glob("s[0-9]") for flag in ("--from-dir", node)]
             ensure_whole(stopped.run("export", *nodes), f"{release}, {kind}, stopped")
             with stopped as cluster:

@@ -62,7 +62,7 @@ mod tests {
     use crate::access::UserChange;
     use crate::ids::NodeId;
 
-    /// Guards against a door that stays open after the first user was added, and against tokens that nobody has.
+    /// Guards against anonymous access that goes on after the first user was added, and against tokens that nobody has.
     #[test]
     fn the_first_user_closes_the_cluster() {
         let mut users = Users::default();

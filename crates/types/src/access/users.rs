@@ -267,7 +267,7 @@ mod tests {
         assert_eq!(users.change(&remove), Ok(false), "a repeated request changes nothing");
     }
 
-    /// Guards against an old token that still opens the door, and against one that ends before its successor is in use.
+    /// Guards against an old token that is still accepted, and against one that ends before its successor is in use.
     #[test]
     fn a_new_token_replaces_the_old_one() {
         let mut users = Users::default();
