@@ -48,14 +48,14 @@ impl OpenConnections {
         Place { all: self.clone(), number, entry }
     }
 
-    /// After a change of the trust: checks all certificates again.
+    /// After a renewal or a change of the trust: checks all certificates again.
     pub(crate) fn check(&self, verifier: &Verifier, accepts_plain: bool) {
         let open: Vec<Arc<Entry>> = self.lock().values().cloned().collect();
         for entry in open {
             let is_refused = match &entry.peer {
                 Peer::Unsecured => !accepts_plain,
                 Peer::Anonymous => false,
-                Peer::Certified { .. } => verifier.check_now(&entry.chain).is_err(),
+                Peer::Certified { issued_s, .. } => verifier.check_open(&entry.chain, *issued_s).is_err(),
             };
             if is_refused {
                 entry.refuse();

@@ -91,6 +91,13 @@ impl Verifier {
         checked.or_else(|refusal| cut_off_s.and_then(check_cut_off).ok_or(refusal))
     }
 
+    /// As [`Verifier::check`], for an open connection. Its certificate was valid at the handshake, so of the dates, only a
+    /// certain expiry counts. Otherwise a renewal during a jump of the clocks would end the connections that tell the time.
+    pub(crate) fn check_open(&self, chain: &[CertificateDer<'_>], issued_s: u64) -> Result<Certificate, Error> {
+        let time_s = self.clock.now().earliest_s().max(issued_s);
+        self.check(chain, UnixTime::since_unix_epoch(Duration::from_secs(time_s)))
+    }
+
     fn check_handshake(
         &self,
         end_entity: &CertificateDer<'_>,

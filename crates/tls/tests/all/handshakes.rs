@@ -209,6 +209,37 @@ async fn certificates_are_judged_by_the_agreed_time() {
     assert_eq!(accepted.read_u8().await.unwrap(), b'c');
 }
 
+/// Guards against a cluster that cuts its own connections when all clocks jump, and against a jump that delays a revocation.
+#[tokio::test]
+async fn a_renewal_ends_no_connection_whose_certificate_may_be_valid() {
+    const DAY_S: u64 = 24 * 3600;
+    let (old, new, today_s) = (authority(), authority(), now_s());
+    let (yesterday_s, tomorrow_s) = (today_s - DAY_S, today_s + DAY_S);
+    let revoked = Trust { revoked: [("node/2".to_owned(), tomorrow_s)].into(), ..trust(&[&old]) };
+    let trusts = [(trust(&[&old]), true), (trust(&[&old, &new]), true), (trust(&[&new]), false), (revoked, false)];
+    for (possible_s, has_expired) in [
+        (today_s..=today_s, false),
+        (yesterday_s..=yesterday_s, false),
+        (yesterday_s..=today_s, false),
+        (today_s..=tomorrow_s, false),
+        (tomorrow_s..=tomorrow_s, true),
+    ] {
+        for ((trust, is_trusted), keeps_certificate) in trusts.iter().flat_map(|it| [(it, true), (it, false)]) {
+            let (holder, other) = (credentials(&old, &node(1), LONG), credentials(&old, &node(2), LONG));
+            let (mut accepted, _first) = connect(&holder, &other, Expected::Server).await.unwrap();
+            let (_second, mut connected) = connect(&other, &holder, Expected::Server).await.unwrap();
+            let told_s = possible_s.clone();
+            holder.set_clock(move || told_s.clone().into());
+            match keeps_certificate {
+                true => install(&holder, trust.clone(), &old, &node(1), LONG),
+                false => holder.install_trust(trust.clone()).unwrap(),
+            }
+            let are_open = [accepted.write(b"c").await.is_ok(), connected.write(b"c").await.is_ok()];
+            assert_eq!(are_open, [*is_trusted && !has_expired; 2], "today is {today_s}, the time {possible_s:?}");
+        }
+    }
+}
+
 /// Guards against a server that can't correct its idea of the time, because by it, nobody has a valid certificate.
 #[tokio::test]
 async fn a_server_that_is_cut_off_also_judges_servers_by_its_own_clock() {
