@@ -28,6 +28,15 @@ FIGURES = [
     r"^\d+ writes, all read back",
     r"(?<=^it holds: )\d+ points",
 ]
+# Parts of a log that say what failed, and how to repeat it. The report keeps them, because the next run replaces the log.
+FAILURES = [
+    r"^(?:VIOLATED|NO FAULT|LOW LOAD|UNDECIDED): [^;|\n]+",
+    r"(?<=^test )\S+(?= \.\.\. FAILED)",
+    r"(?<=^FAILED )\S+",
+    r"^seed \d+(?= violated| panicked| \(\S+\) violated)",
+    r"--seed \d+",
+]
+FAILURES_MAX = 4
 # The summaries of cargo and of pytest.
 TESTS = re.compile(r"^(?:test result: ok\. |=* ?)(\d+) passed", re.MULTILINE)
 HEADER = """# Qualification
@@ -104,7 +113,8 @@ def report(changed: list[Row]) -> None:
 
 def judge(exit_code: int, log: str) -> str:
     if exit_code != 0:
-        return "**failed**"
+        failures: list[str] = re.findall("|".join(FAILURES), log, re.MULTILINE)
+        return f"**failed:** {'; '.join(failures[:FAILURES_MAX])}" if failures else "**failed**"
     if skipped := len(re.findall(r"\bskipped: \S+ needs ", log)):
         return f"**incomplete:** {skipped} tests were skipped"
     figures: list[str] = re.findall("|".join(FIGURES), log, re.MULTILINE)
