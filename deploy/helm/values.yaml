@@ -1,5 +1,6 @@
 # The image that you have built and pushed: see ../container/README.md.
-# Either one string, or a map: { repository: REGISTRY/ringleader, tag: "VERSION" }. The tag must be text; its default is the chart's version.
+# Either one string, or a map: { repository: REGISTRY/ringleader, tag: "VERSION" }. The tag's default is the chart's version.
+# The tag may be an integer. Put any other tag in quotes: without them, YAML reads 1.0 as 1, and 010 as 8.
 # Default: ringleader
 # image: REGISTRY/ringleader:VERSION
 imagePullPolicy: ""
@@ -30,6 +31,9 @@ replication: 3
 ipv6: false
 # For the service's full name in the fronts' certificate.
 clusterDomain: cluster.local
+# The services' ports are named tls-grpc, https and tls-client, which tells a service mesh that they are encrypted.
+# With true, they are named grpc, http and client, as in the charts up to 0.5.
+oldPortNames: false
 
 # Of the servers, the fronts and the backup. None of them calls Kubernetes.
 serviceAccount:
@@ -42,7 +46,7 @@ serviceAccount:
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# Two servers or fronts of one kind never share a machine, whatever this says.
+# Whatever this says, two servers or fronts of one kind never share a machine, except an only front and its successor.
 affinity: {}
 # Each replaces the chart's default as a whole. By default, pods run as the user 10001, and on OpenShift as the one that it assigns.
 podSecurityContext: {}
@@ -87,6 +91,8 @@ storage:
 fronts:
   # With 0, there are none.
   replicas: 2
+  # An only front serves until its successor is ready, so there must be room for both. With false, it ends first.
+  overlap: true
   # Empty: serve all tenants. With a name, serve only this namespace, with your own certificates in the secret ringleader-etcd.
   namespace: ""
   # The name under which clients from outside reach the service, if they do.

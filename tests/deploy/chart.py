@@ -23,6 +23,7 @@ from kubernetes import ControlPlane
 
 RELEASE_0_4 = "38026a86"
 RELEASE_0_5 = "747de459"
+RELEASE_0_6 = "1fe3fea2"
 IMAGE_OF_0_4 = "REGISTRY/ringleader:0.4"
 IMAGE_OF_0_5 = "REGISTRY/ringleader:0.5"
 CRASHING_IMAGE = "REGISTRY/ringleader:CRASHES"
@@ -48,7 +49,7 @@ WRONG_VALUES = {
     "storage.volume=60Gi": "Grow the volumes",
     "backup.target=prod": "backup.claim",
     "identity.user=u": "identity.generate",
-    "image.repository=r,image.tag=20270101": "tag",
+    "image.repository=r,image.tag=-1": "tag",
     "podLabels.team=7": "team",
     "storage.affinity.nodeAfinity=x": "nodeAfinity",
     "'fronts.podLabels.app\\.kubernetes\\.io/name=x'": "podLabels",
@@ -58,6 +59,15 @@ WRONG_VALUES = {
 def blocks(readme: str, heading: str = "") -> list[str]:
     section = readme.split(f"## {heading}\n")[1].split("\n## ")[0] if heading else readme
     return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+
+
+def unpack_chart(release: str, parent: Path) -> Path:
+    """Returns a directory that has the release's deploy/helm."""
+    directory = parent / release
+    directory.mkdir(exist_ok=True)
+    archive = subprocess.check_output(["git", "-C", DEPLOY.parent, "archive", release, "deploy/helm"])
+    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
+    return directory
 
 
 class Trial:
@@ -188,10 +198,7 @@ class Trial:
         return "".join(log.read_text() for log in self.machine.work.glob(f"{name}*.log"))
 
     def unpack_chart(self, release: str) -> Path:
-        directory = self.home / release
-        directory.mkdir(exist_ok=True)
-        self.shell(f"git -C {DEPLOY.parent} archive {release} deploy/helm | tar -x -C {directory}")
-        return directory
+        return unpack_chart(release, self.home)
 
     def install_small(self, image: str, directory: Path | None = None) -> None:
         self.kubelet.machines = 1
@@ -270,6 +277,15 @@ def to_and_from_0_5(trial: Trial) -> None:
     trial.shell(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:B,jobs.rollout=false")
     trial.until("Kubernetes has replaced the servers", lambda: not trial.differences("REGISTRY/ringleader:B"))
     trial.until("the key is there", lambda: trial.begin(f"{DHTCTL} getr kept").communicate()[0].strip() == "1")
+
+
+def to_and_from_0_6(trial: Trial) -> None:
+    """On one machine, which the front of that chart shares with no successor."""
+    trial.install_small("REGISTRY/ringleader:OLD", trial.unpack_chart(RELEASE_0_6))
+    trial.shell(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:A")
+    trial.compare("REGISTRY/ringleader:A")
+    trial.shell(f"helm rollback store --namespace store {WAIT}")
+    trial.compare("REGISTRY/ringleader:OLD")
 
 
 def rendered(trial: Trial) -> None:
@@ -374,7 +390,8 @@ def ipv6(trial: Trial) -> None:
 
 
 def main() -> None:
-    stories = {story.__name__: story for story in (install, from_0_4, back_to_0_4, to_and_from_0_5, rendered, cure, start_over, ipv6)}
+    in_order = (install, from_0_4, back_to_0_4, to_and_from_0_5, to_and_from_0_6, rendered, cure, start_over, ipv6)
+    stories = {story.__name__: story for story in in_order}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path)
     parser.add_argument("old", type=Path, nargs="?", help="the program in the image of 0.4; by default the same")

@@ -33,11 +33,14 @@ tests/deploy/containers.py "$directory/dhtctl" compose
 tests/deploy/containers.py "$directory/dhtctl" kubernetes
 
 say "the chart, with Helm 4 and Helm 3"
-tests/deploy/chart.py "$directory/dhtctl"
 helm_3=$PWD/target/long/helm-3
 [ -x "$helm_3/bin/helm" ] ||
     micromamba create --quiet --yes --root-prefix "$PWD/target/long/mamba" --prefix "$helm_3" --channel conda-forge kubernetes-helm=3
-PATH=$helm_3/bin:$PATH tests/deploy/chart.py "$directory/dhtctl"
+for path in "$PATH" "$helm_3/bin:$PATH"; do
+    PATH=$path tests/deploy/values.py
+    PATH=$path tests/deploy/fronts.py
+    PATH=$path tests/deploy/chart.py "$directory/dhtctl"
+done
 
 static=target/x86_64-unknown-linux-musl/release/dhtctl
 if [ -x "$static" ]; then

@@ -107,9 +107,8 @@ class Kubelet:
             os._exit(1)
 
     def has_room(self, spec: Json) -> bool:
-        kind = spec["metadata"]["labels"]["app.kubernetes.io/component"]
-        is_exclusive = "podAntiAffinity" in spec["spec"].get("affinity", {})
-        return not is_exclusive or sum(pod.kind == kind for pod in self.pods.values()) < self.machines
+        # The scheduler also obeys the rules of the pods that are there already.
+        return sum(avoids(spec, pod.spec) or avoids(pod.spec, spec) for pod in self.pods.values()) < self.machines
 
     def admit(self, spec: Json) -> Pod:
         name, uid = spec["metadata"]["name"], spec["metadata"]["uid"]
@@ -255,6 +254,17 @@ class Kubelet:
         status = {"phase": "Succeeded" if pod.has_succeeded else "Running", "conditions": [ready]}
         self.ask("PATCH", f"pods/{pod.name}/status", {"status": status})
         pod.reported = state
+
+
+def avoids(spec: Json, other: Json) -> bool:
+    """Whether the anti-affinity of a pod matches another pod. Of the operators, it knows only DoesNotExist."""
+    labels = other["metadata"]["labels"]
+    terms = spec["spec"].get("affinity", {}).get("podAntiAffinity", {}).get("requiredDuringSchedulingIgnoredDuringExecution", [])
+    return any(
+        selector["matchLabels"].items() <= labels.items()
+        and all(rule["key"] not in labels for rule in selector.get("matchExpressions", []))
+        for selector in (term["labelSelector"] for term in terms)
+    )
 
 
 def expand(text: str, variables: dict[str, str]) -> str:

@@ -17,8 +17,37 @@
 {{- if kindIs "string" $image -}}
 {{ $image }}
 {{- else -}}
-{{ $image.repository }}:{{ $image.tag | default .Chart.AppVersion }}
+{{- $tag := dig "tag" "" $image -}}
+{{- /* Helm reads the numbers of a file, and those that it reuses, as floats. From 2^53 on, they may have lost digits. */ -}}
+{{- if kindIs "float64" $tag -}}
+{{- if ge $tag 9007199254740992.0 -}}
+{{- fail "image.tag is a number with too many digits for Helm; put it in quotes, or use --set-string" -}}
 {{- end -}}
+{{- $tag = int64 $tag -}}
+{{- end -}}
+{{ $image.repository }}:{{ toString $tag | default .Chart.AppVersion }}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Not empty if a running front keeps its successor off its machine, and no other machine is known to take the successor. The fronts of the
+charts up to 0.6 all do that. Helm may not be allowed to list machines, so this looks for a pod that runs elsewhere under the same rules.
+*/}}
+{{- define "ringleader.frontIsInTheWay" -}}
+{{- $fronts := list -}}
+{{- $machinesByRules := dict -}}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items -}}
+{{- if .spec.nodeName -}}
+{{- $rules := list .spec.nodeSelector .spec.tolerations (dig "affinity" "nodeAffinity" dict .spec) | toJson -}}
+{{- $_ := set $machinesByRules $rules (append (get $machinesByRules $rules | default list) .spec.nodeName | uniq) -}}
+{{- $labels := .metadata.labels | default dict -}}
+{{- $isFront := and (eq (get $labels "app.kubernetes.io/name") "ringleader") (eq (get $labels "app.kubernetes.io/component") "etcd") -}}
+{{- if and $isFront (not (hasKey $labels "ringleader/shares-machine")) (not .metadata.deletionTimestamp) -}}
+{{- $fronts = append $fronts $rules -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- range $fronts }}{{ if eq (get $machinesByRules . | len) 1 }}true{{ end }}{{ end -}}
 {{- end -}}
 
 {{/* Not empty if the chart's controller replaces the servers' pods. */}}
@@ -57,12 +86,12 @@ updateStrategy: { type: RollingUpdate }
 {{ mergeOverwrite (dict) (.base | default dict) (get .top.Values .key | default dict) (get .own .key | default dict) | toJson }}
 {{- end -}}
 
-{{/* The labels and annotations of a pod or a service, as "of" says. "annotations" has the chart's own. */}}
+{{/* The labels and annotations of a pod or a service, as "of" says. "labels" and "annotations" have the chart's own. */}}
 {{- define "ringleader.metadata" -}}
 labels:
   app.kubernetes.io/name: ringleader
   app.kubernetes.io/component: {{ .component }}
-  {{- range $name, $value := include "ringleader.merged" (dict "top" .top "own" .own "key" (print .of "Labels")) | fromJson }}
+  {{- range $name, $value := include "ringleader.merged" (dict "top" .top "own" .own "key" (print .of "Labels") "base" .labels) | fromJson }}
   {{- if has $name (list "app.kubernetes.io/name" "app.kubernetes.io/component") }}
   {{- fail (printf "%sLabels must not have %s, because the chart finds its pods by that" $.of $name) }}
   {{- end }}
@@ -74,13 +103,21 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{/* With "isExclusive", two pods of this kind never share a machine, whatever the user's affinity says. */}}
+{{/*
+With "isExclusive", two pods of this kind never share a machine, whatever the user's affinity says. With "isOnly" too, the pod avoids only
+those without the label ringleader/shares-machine. Their own rule keeps it away anyway. But when such a pod ends, the scheduler of
+Kubernetes 1.34 retries a waiting pod at once only if the waiting pod's rule matches, and otherwise after minutes.
+*/}}
 {{- define "ringleader.affinity" -}}
 {{- $affinity := .own.affinity | default .top.Values.affinity | default dict | deepCopy -}}
 {{- if .isExclusive -}}
 {{- $key := "requiredDuringSchedulingIgnoredDuringExecution" -}}
 {{- $labels := dict "app.kubernetes.io/name" "ringleader" "app.kubernetes.io/component" .component -}}
-{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" $labels) -}}
+{{- $selector := dict "matchLabels" $labels -}}
+{{- if .isOnly -}}
+{{- $_ := set $selector "matchExpressions" (list (dict "key" "ringleader/shares-machine" "operator" "DoesNotExist")) -}}
+{{- end -}}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector -}}
 {{- $rules := $affinity.podAntiAffinity | default dict -}}
 {{- $_ := set $affinity "podAntiAffinity" (set $rules $key (prepend (get $rules $key | default list) $term)) -}}
 {{- end -}}

@@ -1,6 +1,7 @@
 {{- $own := .Values.fronts }}
-{{- /* Two fronts on one machine would fail together. */}}
-{{- $kind := dict "top" $ "own" $own "component" "etcd" "isExclusive" true }}
+{{- /* Two fronts on one machine would fail together. But an only front may share its machine with its successor. */}}
+{{- $isOnly := eq (int $own.replicas) 1 }}
+{{- $kind := dict "top" $ "own" $own "component" "etcd" "isExclusive" true "isOnly" $isOnly }}
 {{- $anyHost := include "ringleader.anyHost" . }}
 {{- $userSecret := include "ringleader.userSecret" . }}
 {{- if .Values.fronts.replicas }}
@@ -14,7 +15,7 @@ spec:
   type: {{ .Values.fronts.serviceType }}
   selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
   ports:
-    - { name: tls-client, port: 2379 }
+    - { name: {{ if .Values.oldPortNames }}client{{ else }}tls-client{{ end }}, port: 2379 }
 {{- if not .Values.fronts.namespace }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -49,14 +50,20 @@ metadata:
 spec:
   replicas: {{ .Values.fronts.replicas }}
   minReadySeconds: 5
+  {{- if and $isOnly (dig "overlap" true $own) (not (include "ringleader.frontIsInTheWay" .)) }}
+  # The only front serves until its successor is ready.
+  strategy: { type: RollingUpdate, rollingUpdate: { maxSurge: 1, maxUnavailable: 0 } }
+  {{- else }}
   # Without a spare machine, a new front can start only when an old one has ended.
   strategy: { type: RollingUpdate, rollingUpdate: { maxSurge: 1, maxUnavailable: 1 } }
+  {{- end }}
   selector:
     matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
   template:
     metadata:
       {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" }}
-      {{- include "ringleader.metadata" (dict "top" $ "own" $own "component" "etcd" "of" "pod" "annotations" $annotations) | nindent 6 }}
+      {{- $labels := ternary (dict "ringleader/shares-machine" "true") (dict) $isOnly }}
+      {{- include "ringleader.metadata" (dict "top" $ "own" $own "component" "etcd" "of" "pod" "labels" $labels "annotations" $annotations) | nindent 6 }}
     spec:
       {{- include "ringleader.pod" $kind | nindent 6 }}
       topologySpreadConstraints:
