@@ -9,7 +9,8 @@ cd "$(dirname "$0")/.."
 
 source tests/install.sh
 
-LAST_RELEASE=747de459
+LAST_RELEASE=1fe3fea2
+LAST_RELEASE_WITHOUT_GROUPS=747de459
 
 # Each branch below has its name and its description on one line. The gate includes the slow tests.
 list() { sed -nE '/^ +slow\)/d; s/^ +([a-z0-9-]+)\) # (.*)/\1\t\2/p' tests/long.sh; }
@@ -79,7 +80,7 @@ for suite in "${suites[@]}"; do
             run tests/upgrade/run.py "$LAST_RELEASE"
             run tests/upgrade/fronts.py "$LAST_RELEASE"
             run tests/upgrade/viewleaders.py "$LAST_RELEASE"
-            run tests/upgrade/groups.py "$LAST_RELEASE"
+            run tests/upgrade/groups.py "$LAST_RELEASE_WITHOUT_GROUPS"
             run tests/upgrade/early.py "$LAST_RELEASE" ;;
         power) # 300 power cuts under load, with both engines
             run cargo run --release -p chaos -- run --rapid --rounds 100 --faults power-one,power-majority,power-all \

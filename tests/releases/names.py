@@ -1,9 +1,12 @@
-"""Lists the names that scripts and programs rely on: commands, flags, settings, JSON fields, routes, metrics and `proto/`."""
+"""Lists the names that scripts and programs rely on: commands, flags, settings, JSON fields, routes, metrics, `proto/` and Python."""
 
 import itertools
 import json
 import re
+import subprocess
+import sys
 import tempfile
+from pathlib import Path
 
 from cluster import Cluster
 
@@ -92,8 +95,14 @@ def of_proto(text):
             yield f"proto {' / '.join(scopes)}: {words}"
 
 
+def of_python(source):
+    if not (source / "crates/python").exists():
+        return []
+    return subprocess.check_output([sys.executable, "-B", Path(__file__).with_name("python_names.py"), source], text=True).splitlines()
+
+
 def names(dhtctl, source):
     code = "".join(path.read_text() for path in (source / "crates").glob("*/src/**/*.rs"))
     found = {name for path in (source / "proto").glob("*.proto") for name in of_proto(path.read_text())}
     with tempfile.TemporaryDirectory() as directory, Cluster(dhtctl, directory) as cluster:
-        return found | set(of_help(cluster)) | set(of_cluster(cluster, code))
+        return found | set(of_python(source)) | set(of_help(cluster)) | set(of_cluster(cluster, code))

@@ -1,6 +1,7 @@
 """What each release has stored, and the check that all of it is still there."""
 
 import json
+import re
 import shutil
 import subprocess
 import tarfile
@@ -52,6 +53,9 @@ def write(dhtctl, release, archive):
                     with namespace.front(dhtctl, cluster.variables):
                         seen = namespace.write(lambda cluster=cluster: "/checkpoint/" in cluster.run(*NAMESPACE_KEYS))
                     (directory / f"{kind}.namespace.json").write_text(json.dumps(seen))
+                if release >= (0, 6) and kind == "redb":
+                    cluster.run("cluster", "set", "group-size", "7")
+                    (directory / "redb.group-size").write_text("7")
                 if kind == "encrypted":
                     cluster.run("user", "add", "ann", "--allow", "read:app/")
                 if release >= (0, 4) and kind == "sled":
@@ -112,6 +116,8 @@ def check(dhtctl, archive):
                 assert all(cluster.run("getr", key, "--output", "raw").strip() == KEPT[key] for key in KEPT)
                 assert "ann" in cluster.run("locks"), "a lock is gone"
                 assert kind != "encrypted" or "ann" in cluster.run("user", "list"), "a user is gone"
+                if (group_size := directory / f"{kind}.group-size").exists():
+                    assert re.search(rf"group-size +{group_size.read_text()}\b", cluster.run("cluster", "show")), "the group size has changed"
                 cluster.run("setr", "key-1", "new")
                 if kind == "encrypted":
                     cluster.run("user", "add", "anyone", "--allow", "read,write:_etcd/")

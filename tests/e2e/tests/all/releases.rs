@@ -21,3 +21,7 @@ mod fourth {
 mod fifth {
     include!("../../../releases/0.5/program.rs");
 }
+
+mod sixth {
+    include!("../../../releases/0.6/program.rs");
+}
