@@ -40,14 +40,13 @@ const RENEWALS_MAX: usize = 5_000;
 
 #[derive(Debug)]
 pub(super) enum Command {
-    /// Send a request, and repeat it until it is answered or the caller has gone. `sent_at` is set to when it was first
-    /// sent.
+    /// Send a request, and repeat it until it is answered or the caller has gone.
     Call {
         request: Request,
         replies: mpsc::Sender<Reply>,
-        sent_at: watch::Sender<Option<Instant>>,
+        was_sent: watch::Sender<bool>,
     },
-    /// Renew a lease from now on. `sent_at` is when the request was sent that created or last renewed it.
+    /// Renew a lease from now on. `sent_at` is no later than the first attempt of the request that created or last renewed it.
     Keep {
         lease: LeaseId,
         ttl: Duration,
@@ -75,7 +74,7 @@ struct OpenRequest {
     request: Request,
     /// `None` if the answer does not matter.
     replies: Option<mpsc::Sender<Reply>>,
-    sent_at: watch::Sender<Option<Instant>>,
+    was_sent: watch::Sender<bool>,
     /// Since when the first answer is due.
     unanswered_since: Option<Instant>,
 }
@@ -227,10 +226,10 @@ impl LeaderConnection {
     /// Returns the message that the command causes.
     fn accept(&mut self, command: Command) -> Option<v1::CoordinationRequest> {
         match command {
-            Command::Call { request, replies, sent_at } => Some(self.add_request(request, Some(replies), sent_at)),
-            Command::Notify { request } => Some(self.add_request(request, None, watch::Sender::new(None))),
+            Command::Call { request, replies, was_sent } => Some(self.add_request(request, Some(replies), was_sent)),
+            Command::Notify { request } => Some(self.add_request(request, None, watch::Sender::new(false))),
             Command::Keep { lease, ttl, sent_at, state } => {
-                self.leases.insert(lease, RenewedLease { ttl, state, renew_at: sent_at + ttl / 3 });
+                self.leases.insert(lease, RenewedLease { ttl, state, renew_at: renewal_due(sent_at, ttl) });
                 None
             }
             Command::StopRenewing { lease } => {
@@ -244,10 +243,10 @@ impl LeaderConnection {
         &mut self,
         request: Request,
         replies: Option<mpsc::Sender<Reply>>,
-        sent_at: watch::Sender<Option<Instant>>,
+        was_sent: watch::Sender<bool>,
     ) -> v1::CoordinationRequest {
         self.last_number += 1;
-        let open = OpenRequest { request: request.clone(), replies, sent_at, unanswered_since: None };
+        let open = OpenRequest { request: request.clone(), replies, was_sent, unanswered_since: None };
         self.open.insert(self.last_number, open);
         v1::CoordinationRequest { number: self.last_number, request: Some(request) }
     }
@@ -336,9 +335,8 @@ impl LeaderConnection {
             return Err(Disconnected::because("the viewleader accepts no more requests"));
         }
         if let Some(open) = self.open.get_mut(&number) {
-            let now = Instant::now();
-            open.unanswered_since = Some(now);
-            open.sent_at.send_if_modified(|sent_at| sent_at.replace(now).is_none());
+            open.unanswered_since = Some(Instant::now());
+            open.was_sent.send_replace(true);
         }
         Ok(())
     }
@@ -417,7 +415,7 @@ impl LeaderConnection {
                 }
             } else if let Some(lease) = self.leases.get_mut(id) {
                 lease.state.send_replace(LeaseState::RenewedAt(renewal.sent_at));
-                lease.renew_at = renewal.sent_at + lease.ttl / 3;
+                lease.renew_at = renewal_due(renewal.sent_at, lease.ttl);
             }
         }
     }
@@ -427,6 +425,11 @@ impl LeaderConnection {
         let is_abandoned = |open: &OpenRequest| open.replies.as_ref().is_some_and(mpsc::Sender::is_closed);
         self.open.extract_if(.., |_, open| is_abandoned(open)).map(|(number, _)| number).collect()
     }
+}
+
+/// When to renew a lease that counts from `sent_at`.
+pub(super) fn renewal_due(sent_at: Instant, ttl: Duration) -> Instant {
+    sent_at + ttl / 3
 }
 
 async fn connect(leaders: &Leaders, address: &str, patience: Duration) -> Result<LeaderStream, Disconnected> {

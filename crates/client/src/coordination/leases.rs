@@ -1,12 +1,12 @@
 //! Leases: they end after a time to live (TTL) unless they are renewed.
 
-use super::leader_connection::{Command, LeaseState};
+use super::leader_connection::{Command, LeaseState, renewal_due};
 use super::requests::{Coordination, mismatch};
 use crate::error::Error;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
-use types::LeaseId;
+use types::{ErrorCode, LeaseId};
 use wire::v1;
 use wire::v1::coordination_reply::Reply;
 use wire::v1::coordination_request::Request;
@@ -55,11 +55,22 @@ impl Coordination {
     /// [`Error::NoViewleader`], [`Error::Invalid`], [`Error::NotDone`]; [`Error::CoordinationUnknown`], after which a
     /// lease may exist until its TTL has passed.
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
-        let (request, ttl) = self.grant_request(ttl);
-        let mut call = self.call(request).await?;
-        match self.answer_in_time(&mut call).await? {
-            Reply::Granted(granted) => Lease::keep(self, LeaseId(granted.lease), ttl, call.first_sent_at()).await,
-            other => Err(mismatch(&other)),
+        let ttl = Duration::from_millis(milliseconds(ttl));
+        let began = Instant::now();
+        loop {
+            // Any attempt may have created the lease, and repeating a grant doesn't renew it. So the time counts from here.
+            let mut sent_at = Instant::now();
+            let id = self.grant_without_renewal(ttl).await?;
+            // After a slow grant, little or nothing of that time is left.
+            if renewal_due(sent_at, ttl) <= Instant::now() {
+                sent_at = Instant::now();
+                match self.keep_alive(id).await {
+                    Err(Error::LeaseGone { .. }) if began.elapsed() < self.timeout() => continue,
+                    Err(Error::LeaseGone { .. }) => return Err(ended_before_its_answer(id)),
+                    renewed => renewed?,
+                }
+            }
+            return Lease::keep(self, id, ttl, sent_at).await;
         }
     }
 
@@ -68,17 +79,11 @@ impl Coordination {
     /// # Errors
     /// As [`Coordination::grant`].
     pub async fn grant_without_renewal(&self, ttl: Duration) -> Result<LeaseId, Error> {
-        let (request, _) = self.grant_request(ttl);
-        match self.request(request).await? {
+        let grant = v1::GrantLease { client: self.client_id(), counter: self.next_number(), ttl_ms: milliseconds(ttl) };
+        match self.request(Request::Grant(grant)).await? {
             Reply::Granted(granted) => Ok(LeaseId(granted.lease)),
             other => Err(mismatch(&other)),
         }
-    }
-
-    fn grant_request(&self, ttl: Duration) -> (Request, Duration) {
-        let (client, counter) = (self.client_id(), self.next_number());
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        (Request::Grant(v1::GrantLease { client, counter, ttl_ms }), Duration::from_millis(ttl_ms))
     }
 
     /// Renews a lease once.
@@ -156,7 +161,7 @@ impl Coordination {
 }
 
 impl Lease {
-    /// Starts to renew a lease. `sent_at` is when the request was sent that created or last renewed it.
+    /// Starts to renew a lease. `sent_at` is no later than the first attempt of the request that created or last renewed it.
     async fn keep(coordination: &Coordination, id: LeaseId, ttl: Duration, sent_at: Instant) -> Result<Lease, Error> {
         let (sender, state) = watch::channel(LeaseState::RenewedAt(sent_at));
         coordination.command(Command::Keep { lease: id, ttl, sent_at, state: sender }).await?;
@@ -258,4 +263,13 @@ impl Drop for Lease {
 
 fn lease_gone(lease: LeaseId) -> Error {
     Error::LeaseGone { message: format!("lease {lease} does not exist; it has expired or was revoked") }
+}
+
+fn ended_before_its_answer(lease: LeaseId) -> Error {
+    let message = format!("lease {lease} ended before its grant was answered; try again, or choose a longer TTL");
+    Error::NotDone { code: ErrorCode::NoLeader, message }
+}
+
+fn milliseconds(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
 use types::ErrorCode;
 use wire::v1;
 use wire::v1::coordination_refused::Reason;
@@ -77,6 +76,10 @@ impl Coordination {
         self.inner.client_id
     }
 
+    pub(super) fn timeout(&self) -> Duration {
+        self.inner.timeout
+    }
+
     /// A number that this client has not used before.
     pub(super) fn next_number(&self) -> u64 {
         self.inner.last_request.fetch_add(1, Ordering::Relaxed) + 1
@@ -91,9 +94,9 @@ impl Coordination {
     /// Sends a request that may have several answers.
     pub(super) async fn call(&self, request: Request) -> Result<Call, Error> {
         let (replies, answers) = mpsc::channel(REPLIES_LENGTH);
-        let (sent_at, first_sent_at) = watch::channel(None);
-        self.command(Command::Call { request, replies, sent_at }).await?;
-        Ok(Call { answers, first_sent_at })
+        let (sender, was_sent) = watch::channel(false);
+        self.command(Command::Call { request, replies, was_sent: sender }).await?;
+        Ok(Call { answers, was_sent })
     }
 
     pub(super) async fn command(&self, command: Command) -> Result<(), Error> {
@@ -111,7 +114,7 @@ impl Coordination {
             return answer;
         }
         let why = self.inner.last_failure.borrow().clone();
-        if call.first_sent_at.borrow().is_none() {
+        if !*call.was_sent.borrow() {
             return Err(Error::NoViewleader { addresses: self.inner.leaders.addresses(), why });
         }
         let seconds = self.inner.timeout.as_secs_f64();
@@ -133,7 +136,7 @@ impl Coordination {
 #[derive(Debug)]
 pub(super) struct Call {
     answers: mpsc::Receiver<Reply>,
-    first_sent_at: watch::Receiver<Option<Instant>>,
+    was_sent: watch::Receiver<bool>,
 }
 
 impl Call {
@@ -152,11 +155,6 @@ impl Call {
             }
             reply => Ok(reply),
         }
-    }
-
-    /// When the first attempt was sent. The viewleader has received the request after that.
-    pub(super) fn first_sent_at(&self) -> Instant {
-        self.first_sent_at.borrow().unwrap_or_else(Instant::now)
     }
 }
 

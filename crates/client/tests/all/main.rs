@@ -5,6 +5,7 @@
 mod fake_servers;
 mod finding_servers;
 mod leader_hiccups;
+mod lease_times;
 mod malformed_answers;
 mod orders;
 mod outcomes;
