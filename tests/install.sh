@@ -57,6 +57,7 @@ install_for() {
             install_redis ;;
         fuzz) from_debian g++ ;;
         security) from_debian curl iproute2 ;;
+        outage) from_debian curl iproute2 nftables ;;
         zones) from_debian iproute2 ;;
         redis)
             from_debian python3-venv

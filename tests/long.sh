@@ -57,6 +57,9 @@ for suite in "${suites[@]}"; do
                 cargo test -p e2e budgets:: -- --include-ignored --nocapture ;;
         spread) # one storage node, then ten, then one
             run tests/e2e/one_node_to_ten_and_back.sh ;;
+        outage) # idle watchers through a network outage of two minutes; needs root
+            run cargo quick-build --locked
+            run tests/e2e/network_outage.sh target/debug/dhtctl ;;
         security) # the commands of docs/security.md on three network namespaces; needs root
             run cargo build --release --locked -p dhtctl
             run tests/security/three_hosts.sh ;;

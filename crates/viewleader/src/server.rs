@@ -17,6 +17,7 @@ use daemon::gate::{AuditLog, Gate, Guarded};
 use daemon::grpc_requests::{BoundedRequests, PUBLIC_MESSAGE_BYTES_MAX};
 use daemon::health::{Health, Watched};
 use daemon::identity_directory::IdentityDirectory;
+use daemon::listen::{self, WhenIdle};
 use daemon::security::keep_host_valid;
 use daemon::shutdown::Shutdown;
 use daemon::{DataDirectory, KnownMarks, connections};
@@ -75,9 +76,9 @@ pub async fn run(config: Config, mut shutdown: Shutdown) -> Result<(), Error> {
         AbortOnDropHandle::new(tokio::spawn(keep_host_valid(config.environment.clone(), viewleaders.clone())))
     });
     let open_to_all = insecure || is_encrypted;
-    let (grpc, _) = daemon::listen::bind(&config.listen, "--listen", open_to_all).await?;
+    let (grpc, _) = listen::bind(&config.listen, "--listen", open_to_all, WhenIdle::SendsHeartbeats).await?;
     let http = match &config.http {
-        Some(address) => Some(daemon::listen::bind(address, "--http", open_to_all).await?.0),
+        Some(address) => Some(listen::bind(address, "--http", open_to_all, WhenIdle::SendsHeartbeats).await?.0),
         None => None,
     };
     run_on(Listeners { grpc, http }, config, shutdown).await

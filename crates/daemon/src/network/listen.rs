@@ -9,7 +9,27 @@ use tokio::net::TcpListener;
 
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_EVERY: Duration = Duration::from_secs(5);
-const PROBES: u32 = 6;
+/// An idle connection survives a network outage of this length.
+const OUTAGE_MAX: Duration = Duration::from_secs(120);
+
+/// What a protocol sends on a connection that has nothing to do.
+#[derive(Clone, Copy, Debug)]
+pub enum WhenIdle {
+    Silent,
+    SendsHeartbeats,
+}
+
+impl WhenIdle {
+    /// How long a client may acknowledge nothing. If its connection ends during an outage, the client never learns that, and one
+    /// that only listens waits for ever.
+    fn patience(self) -> Duration {
+        match self {
+            WhenIdle::Silent => OUTAGE_MAX + Duration::from_secs(60),
+            // TCP doubles the pause before it sends lost data again. So the first copy after an outage can take as long again.
+            WhenIdle::SendsHeartbeats => 2 * OUTAGE_MAX + Duration::from_secs(30),
+        }
+    }
+}
 
 /// Listens on `address` (`host:port`; with port 0 the system chooses a port). `flag` is the command-line flag with the
 /// address, for error messages.
@@ -17,7 +37,12 @@ const PROBES: u32 = 6;
 /// # Errors
 /// [`Error::NotLoopback`] if other machines could reach the address and it is not `open_to_all`; [`Error::PortInUse`],
 /// [`Error::BadAddress`], [`Error::LookUp`] or [`Error::Listen`].
-pub async fn bind(address: &str, flag: &'static str, open_to_all: bool) -> Result<(TcpListener, SocketAddr), Error> {
+pub async fn bind(
+    address: &str,
+    flag: &'static str,
+    open_to_all: bool,
+    when_idle: WhenIdle,
+) -> Result<(TcpListener, SocketAddr), Error> {
     let bad = |reason: String| Error::BadAddress { address: address.to_owned(), flag, reason };
     let resolved = look_up(address).await?.map_err(bad)?;
     let first = *resolved.first().ok_or_else(|| bad("the name has no address".to_owned()))?;
@@ -30,21 +55,22 @@ pub async fn bind(address: &str, flag: &'static str, open_to_all: bool) -> Resul
     };
     let listener = TcpListener::bind(resolved.as_slice()).await.map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
-    end_vanished_clients(&listener).map_err(failed)?;
+    end_vanished_clients(&listener, when_idle.patience()).map_err(failed)?;
     Ok((listener, bound))
 }
 
-/// A connection ends when its client has acknowledged neither probes nor data for 40 s. The first unacknowledged data starts that count
-/// again. Connections inherit these options from their listener.
+/// A connection ends when its client has acknowledged neither probes nor data for this long. The first unacknowledged data starts that
+/// count again. Connections inherit these options from their listener.
 ///
 /// Linux applies the same limit to a client that reads nothing. So it is above the servers' own limit for those, which they log.
-fn end_vanished_clients(listener: &TcpListener) -> io::Result<()> {
+fn end_vanished_clients(listener: &TcpListener, patience: Duration) -> io::Result<()> {
+    let probes = (patience - PROBE_AFTER).div_duration_f32(PROBE_EVERY) as u32;
     let socket = SockRef::from(listener);
     socket.set_tcp_keepalive(
-        &TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_EVERY).with_retries(PROBES),
+        &TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_EVERY).with_retries(probes),
     )?;
     #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(PROBE_AFTER + PROBE_EVERY * PROBES))?;
+    socket.set_tcp_user_timeout(Some(patience))?;
     Ok(())
 }
 
@@ -77,35 +103,38 @@ mod tests {
     /// Guards against error messages that do not name the port and the flag.
     #[tokio::test]
     async fn the_error_for_a_used_port_names_port_and_flag() {
-        let (_held, address) = bind("127.0.0.1:0", "--listen", false).await.unwrap();
-        let error = bind(&address.to_string(), "--listen", false).await.unwrap_err().to_string();
+        let (_held, address) = bind("127.0.0.1:0", "--listen", false, WhenIdle::Silent).await.unwrap();
+        let error = bind(&address.to_string(), "--listen", false, WhenIdle::Silent).await.unwrap_err().to_string();
         assert!(error.contains(&format!("port {} is in use", address.port())), "{error}");
         assert!(error.ends_with("--listen"), "{error}");
     }
 
-    /// Guards against connections of vanished clients that stay for hours.
+    /// Guards against connections of vanished clients that stay for hours, and against connections that end during an outage.
+    /// `tests/long.sh outage` tries a real one.
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn accepted_connections_are_probed() {
-        let (listener, address) = bind("127.0.0.1:0", "--listen", false).await.unwrap();
-        let _client = std::net::TcpStream::connect(address).unwrap();
-        let (accepted, _) = listener.accept().await.unwrap();
-        let socket = SockRef::from(&accepted);
-        assert!(socket.keepalive().unwrap() && socket.tcp_keepalive_time().unwrap() == PROBE_AFTER);
-        assert!(socket.tcp_user_timeout().unwrap().is_some_and(|silence| silence < Duration::from_secs(60)));
+    async fn accepted_connections_outlast_an_outage_but_not_much_more() {
+        for (when_idle, seconds) in [(WhenIdle::Silent, 140..=180), (WhenIdle::SendsHeartbeats, 250..=270)] {
+            let (listener, address) = bind("127.0.0.1:0", "--listen", false, when_idle).await.unwrap();
+            let _client = std::net::TcpStream::connect(address).unwrap();
+            let (accepted, _) = listener.accept().await.unwrap();
+            let socket = SockRef::from(&accepted);
+            assert!(socket.keepalive().unwrap() && socket.tcp_keepalive_time().unwrap() == PROBE_AFTER);
+            assert!(seconds.contains(&socket.tcp_user_timeout().unwrap().unwrap().as_secs()), "{when_idle:?}");
+        }
     }
 
     /// Guards against a server that is accidentally open to the network.
     #[tokio::test]
     async fn public_addresses_need_the_insecure_flag() {
-        assert!(matches!(bind("0.0.0.0:0", "--listen", false).await, Err(Error::NotLoopback { .. })));
-        assert!(bind("0.0.0.0:0", "--listen", true).await.is_ok());
+        assert!(matches!(bind("0.0.0.0:0", "--listen", false, WhenIdle::Silent).await, Err(Error::NotLoopback { .. })));
+        assert!(bind("0.0.0.0:0", "--listen", true, WhenIdle::Silent).await.is_ok());
     }
 
     /// Guards against a panic or a confusing message for an invalid address.
     #[tokio::test]
     async fn the_error_for_an_invalid_address_names_the_flag() {
-        let error = bind("nonsense", "--http", false).await.unwrap_err().to_string();
+        let error = bind("nonsense", "--http", false, WhenIdle::Silent).await.unwrap_err().to_string();
         assert!(error.contains("--http"), "{error}");
     }
 }

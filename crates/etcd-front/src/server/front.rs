@@ -10,6 +10,7 @@ use crate::namespace::STORE_TIMEOUT;
 use crate::storage::Name;
 use client::{Client, Leaders, Options, Reporter};
 use daemon::Failure;
+use daemon::listen::{self, WhenIdle};
 use futures::TryStreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
@@ -92,7 +93,9 @@ impl Front {
         let allows_other_machines = config.is_insecure || tls.is_some();
         let mut listeners = Vec::new();
         for Port { namespace, address } in config.ports {
-            let (listener, bound) = match daemon::listen::bind(&address, "--listen", allows_other_machines).await {
+            let (listener, bound) = match listen::bind(&address, "--listen", allows_other_machines, WhenIdle::Silent)
+                .await
+            {
                 Err(daemon::Error::NotLoopback { .. }) => Err(Failure::usage(format!(
                     "other machines can reach {address}; encrypt it with --cert-file and --key-file, or add --insecure"
                 ))),
@@ -102,12 +105,12 @@ impl Front {
         }
         let mut tenants = None;
         if let Some(port) = config.tenants {
-            let (listener, bound) = daemon::listen::bind(&port.address, "--tenants", true).await?;
+            let (listener, bound) = listen::bind(&port.address, "--tenants", true, WhenIdle::Silent).await?;
             tenants = Some((port, listener, bound));
         }
         let mut metrics = None;
         if let Some(address) = config.metrics {
-            let (listener, _) = daemon::listen::bind(&address, "--metrics", true).await?;
+            let (listener, _) = listen::bind(&address, "--metrics", true, WhenIdle::Silent).await?;
             metrics = Some(listener);
         }
         Ok(Front {

@@ -36,6 +36,7 @@ use crate::store::disk_space::volumes::Layout;
 use crate::store::scrub::{Scrub, repair};
 use daemon::gate::{AuditLog, Gate};
 use daemon::health::{Health, Watched};
+use daemon::listen::{self, WhenIdle};
 use daemon::security::keep_host_valid;
 use daemon::shutdown::Shutdown;
 use daemon::{DataDirectory, Examiner};
@@ -113,11 +114,11 @@ async fn live(
     });
     let _expiry = AbortOnDropHandle::new(tokio::spawn(replace_when_expired(config.environment.clone())));
     let open_to_all = insecure || is_encrypted;
-    let (grpc, grpc_address) = daemon::listen::bind(&config.listen, "--listen", open_to_all).await?;
-    let (http, http_address) = daemon::listen::bind(&config.http, "--http", open_to_all).await?;
+    let (grpc, grpc_address) = listen::bind(&config.listen, "--listen", open_to_all, WhenIdle::SendsHeartbeats).await?;
+    let (http, http_address) = listen::bind(&config.http, "--http", open_to_all, WhenIdle::SendsHeartbeats).await?;
     let redis = match &config.redis {
         Some(address) => {
-            let (listener, address) = daemon::listen::bind(address, "--redis", open_to_all).await?;
+            let (listener, address) = listen::bind(address, "--redis", open_to_all, WhenIdle::Silent).await?;
             tracing::info!(%address, "Redis clients can connect");
             Some(RedisPort { listener, may_delete_all: config.redis_flushall })
         }

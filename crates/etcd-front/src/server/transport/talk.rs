@@ -23,7 +23,9 @@ use tokio::time::{sleep, timeout};
 pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// How long an HTTP/1 connection may be idle, and any connection before its first request.
 const IDLE_MAX: Duration = Duration::from_secs(600);
-const PING_EVERY: Duration = Duration::from_secs(60);
+/// As seldom as etcd: a ping that falls into a network outage can end the connection of an idle watcher. TCP's probes find vanished
+/// clients sooner, unless a proxy is in between.
+const PING_EVERY: Duration = Duration::from_secs(2 * 3600);
 const STREAMS_MAX: u32 = 8192;
 /// What HTTP/2 may buffer for one stream.
 const SEND_BUFFER_BYTES: usize = 32 << 10;
