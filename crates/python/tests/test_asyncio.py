@@ -36,6 +36,17 @@ def test_tasks_and_loops_share_a_client(cluster, key):
     assert asyncio.run(main()) == asyncio.run(main()) == [b"400"]
 
 
+def test_none_is_absent_only_for_compare_and_set(cluster, key):
+    async def main():
+        db = ringleader.asyncio.Client(cluster.leaders)
+        assert sorted(await asyncio.gather(*(db.compare_and_set(key, None, "v") for _ in range(3)))) == [False, False, True]
+        with pytest.warns(UserWarning, match="if_value=None") as warned:
+            await db.put(key, "w", if_value=None)
+        assert warned[0].filename == __file__
+
+    asyncio.run(main())
+
+
 def test_cancelling_loses_no_event_and_leaves_no_lock(cluster, key):
     async def main():
         db = ringleader.asyncio.Client(cluster.leaders)

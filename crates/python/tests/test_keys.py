@@ -1,3 +1,4 @@
+import json
 import math
 import os
 import signal
@@ -34,6 +35,38 @@ def test_a_false_condition_raises_and_changes_nothing(db, key):
     assert db.delete(key, if_value="2")
     with pytest.raises(ringleader.ConditionFailedError):
         db.delete(key, if_value="2")
+
+
+def test_compare_and_set_loses_no_update_of_a_new_key(db, key):
+    together = threading.Barrier(4)
+
+    def vote(_):
+        old = db.get(key)
+        together.wait()
+        while not db.compare_and_set(key, old, str(int(old or 0) + 1)):
+            old = db.get(key)
+
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(vote, range(4)))
+    assert db.get(key) == b"4"
+    assert db.compare_and_set(key, "4", "", ttl=60) and db.ttl(key) <= 60
+    assert not db.compare_and_set(key, None, "an empty value is not absent")
+
+
+@pytest.mark.parametrize("name", ["if_value", "if_version"])
+def test_none_is_no_condition_and_gets_a_warning(db, key, name):
+    db.put(key, "old")
+    with pytest.warns(UserWarning, match=f"{name}=None.*compare_and_set") as warned:
+        db.put(key, "new", **{name: None})
+        assert db.get(key) == b"new" and db.delete(key, **{name: None})
+    assert [warning.filename for warning in warned] == [__file__] * 2
+
+
+@pytest.mark.filterwarnings("error")
+def test_none_beside_another_condition_gets_no_warning(db, key):
+    version = db.put(key, "1", if_exists=False, if_value=None, if_version=None)
+    db.put(key, "2", if_value=None, if_version=version)
+    db.put(key, "3")
 
 
 def test_ttls(db, key):
@@ -141,6 +174,19 @@ def test_a_watch_resumes_after_its_last_event(db, key):
     assert list(watch) == []
     with db.watch(prefix=key, after=watch.cursor) as resumed:
         assert [next(resumed).value for _ in range(3)] == [b"b", b"c", None]
+
+
+def test_a_cursor_of_release_0_6_resumes(tmp_path, monkeypatch):
+    """Programs have stored such texts: `PARTITION:POSITION` for each partition of the watch."""
+    monkeypatch.setenv("DHT_PARTITIONS", "4")
+    with playground(tmp_path, 15700, "--leaders", "1", "--storage", "1") as cluster, ringleader.Client(cluster.leaders) as db:
+        partition = json.loads(cluster.dhtctl("locate {tag}/k --json").stdout)["partition"]
+        version = db.put("{tag}/k", "seen")
+        db.put("{tag}/k", "missed")
+        assert db.watch("{tag}/k", after=f"{partition}:{version}").next(30).value == b"missed"
+        cursor = ",".join(f"{it}:{version if it == partition else 0}" for it in range(4))
+        for prefix in "", "{tag}/":
+            assert db.watch(prefix=prefix, after=cursor).next(30).value == b"missed"
 
 
 def test_the_cursor_moves_without_events(db, key):

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from . import _native
-from ._errors import Error
+from ._errors import ConditionFailedError, Error
 from ._settings import BaseClient
 from ._shared import (
     Attempts,
@@ -20,13 +20,16 @@ from ._shared import (
     as_lifetime,
 )
 from ._values import (
+    OMITTED,
     Data,
     Event,
     Fence,
     Item,
+    Omitted,
     Seconds,
     as_bytes,
     as_condition,
+    as_expectation,
     as_integer,
     as_keys,
     as_milliseconds,
@@ -155,16 +158,39 @@ class Client(BaseClient):
         ttl: Seconds | None = None,
         lease: Lease | None = None,
         if_exists: bool | None = None,
-        if_value: Data | None = None,
-        if_version: int | None = None,
+        if_value: Data | Omitted | None = OMITTED,
+        if_version: int | Omitted | None = OMITTED,
         fence: Lock | Fence | None = None,
     ) -> int:
         """Returns the key's new version. Raises ConditionFailedError if an `if_…` doesn't hold."""
         condition = as_condition(if_exists, if_value, if_version)
         return finish(self._connection().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fence(fence)))
 
+    def compare_and_set(
+        self,
+        key: Data,
+        expected: Data | None,
+        value: Data,
+        *,
+        ttl: Seconds | None = None,
+        lease: Lease | None = None,
+        fence: Lock | Fence | None = None,
+    ) -> bool:
+        """Puts the value if the key has the expected one, or with None if it is absent. Returns whether it did."""
+        condition = as_expectation(expected)
+        try:
+            finish(self._connection().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fence(fence)))
+        except ConditionFailedError:
+            return False
+        return True
+
     def delete(
-        self, key: Data, *, if_value: Data | None = None, if_version: int | None = None, fence: Lock | Fence | None = None
+        self,
+        key: Data,
+        *,
+        if_value: Data | Omitted | None = OMITTED,
+        if_version: int | Omitted | None = OMITTED,
+        fence: Lock | Fence | None = None,
     ) -> bool:
         """Returns whether the key existed. Raises ConditionFailedError if an `if_…` doesn't hold."""
         return finish(self._connection().delete(as_bytes(key), as_condition(None, if_value, if_version), as_fence(fence)))

@@ -1,15 +1,29 @@
 """What calls take and return."""
 
 import math
+import warnings
 from collections.abc import Iterable
 from datetime import timedelta
-from typing import NamedTuple, TypeAlias
+from enum import Enum
+from typing import Final, NamedTuple, TypeAlias
 
 from ._errors import InvalidError
 
 Data: TypeAlias = bytes | str | bytearray | memoryview
 """A key or a value. Text is stored as UTF-8."""
 Seconds: TypeAlias = float | timedelta
+
+
+class Omitted(Enum):
+    """The default of an argument for which an explicit None is probably a mistake."""
+
+    OMITTED = "omitted"
+
+    def __repr__(self) -> str:
+        return "..."
+
+
+OMITTED: Final = Omitted.OMITTED
 
 
 class Item(NamedTuple):
@@ -66,11 +80,24 @@ def as_integer(number: int, name: str, least: int) -> int:
     return number
 
 
-def as_condition(if_exists: bool | None, if_value: Data | None, if_version: int | None) -> bool | int | bytes | None:
-    if (if_exists is not None) + (if_value is not None) + (if_version is not None) > 1:
+def as_condition(if_exists: bool | None, if_value: Data | Omitted | None, if_version: int | Omitted | None) -> bool | int | bytes | None:
+    conditions: list[bool | int | bytes] = [] if if_exists is None else [bool(if_exists)]
+    if if_value is not None and if_value is not OMITTED:
+        conditions.append(as_bytes(if_value))
+    if if_version is not None and if_version is not OMITTED:
+        conditions.append(as_integer(if_version, "if_version", 0))
+    if len(conditions) > 1:
         raise InvalidError("give at most one of if_exists, if_value and if_version")
-    if if_value is not None:
-        return as_bytes(if_value)
-    if if_version is not None:
-        return as_integer(if_version, "if_version", 0)
-    return None if if_exists is None else bool(if_exists)
+    if conditions:
+        return conditions[0]
+    # `get` returns None for a missing key, so a loop that passes on what it has read would overwrite other writers.
+    if if_value is None or if_version is None:
+        name = "if_value" if if_value is None else "if_version"
+        advice = "use compare_and_set, where None means that the key is absent, or leave the argument out"
+        warnings.warn(f"{name}=None is no condition, so this write is always made; {advice}", stacklevel=3)
+    return None
+
+
+def as_expectation(expected: Data | None) -> bool | bytes:
+    """The condition that a key has this value, or with None that it is absent."""
+    return False if expected is None else as_bytes(expected)

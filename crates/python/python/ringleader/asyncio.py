@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
-from ._errors import Error
+from ._errors import ConditionFailedError, Error
 from ._event_loop import finish, wait
 from ._settings import BaseClient
 from ._shared import (
@@ -19,13 +19,16 @@ from ._shared import (
     as_lifetime,
 )
 from ._values import (
+    OMITTED,
     Data,
     Event,
     Fence,
     Item,
+    Omitted,
     Seconds,
     as_bytes,
     as_condition,
+    as_expectation,
     as_integer,
     as_keys,
     as_milliseconds,
@@ -141,15 +144,37 @@ class Client(BaseClient):
         ttl: Seconds | None = None,
         lease: Lease | None = None,
         if_exists: bool | None = None,
-        if_value: Data | None = None,
-        if_version: int | None = None,
+        if_value: Data | Omitted | None = OMITTED,
+        if_version: int | Omitted | None = OMITTED,
         fence: Lock | Fence | None = None,
     ) -> int:
         condition = as_condition(if_exists, if_value, if_version)
         return await finish(self._connection().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fence(fence)))
 
+    async def compare_and_set(
+        self,
+        key: Data,
+        expected: Data | None,
+        value: Data,
+        *,
+        ttl: Seconds | None = None,
+        lease: Lease | None = None,
+        fence: Lock | Fence | None = None,
+    ) -> bool:
+        condition = as_expectation(expected)
+        try:
+            await finish(self._connection().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fence(fence)))
+        except ConditionFailedError:
+            return False
+        return True
+
     async def delete(
-        self, key: Data, *, if_value: Data | None = None, if_version: int | None = None, fence: Lock | Fence | None = None
+        self,
+        key: Data,
+        *,
+        if_value: Data | Omitted | None = OMITTED,
+        if_version: int | Omitted | None = OMITTED,
+        fence: Lock | Fence | None = None,
     ) -> bool:
         return await finish(self._connection().delete(as_bytes(key), as_condition(None, if_value, if_version), as_fence(fence)))
 
