@@ -53,8 +53,9 @@ pub enum Error {
     )]
     OtherGroup { path: PathBuf, ours: ClusterId, address: String, theirs: ClusterId },
     #[error(
-        "this viewleader would found an encrypted cluster, but its identity directory has no authority.json; for a new cluster, make \
-         new certificates (dhtctl cert init, or delete the chart's secret ringleader-identity), and otherwise start with --join"
+        "this viewleader would found an encrypted cluster, but its identity directory has no authority.json; for a new cluster, copy \
+         that file to every viewleader in --peers, or make new certificates (dhtctl cert init, or delete the chart's secret \
+         ringleader-identity); to enter a running cluster, start with --join"
     )]
     NoAuthority,
     #[error("the group does not admit this member: {0}")]

@@ -28,7 +28,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 const ROUNDS_PER_LOG_LINE: u32 = 50;
 
 /// Returns once this member takes part in a group that has begun. A member with a certificate can begin a group only if it has
-/// the authority.
+/// the authority. With only its host's certificate, it can't be a founder at all.
 ///
 /// # Errors
 /// [`Error::PeersDiffer`], [`Error::DirectoryReplaced`], [`Error::NoAuthority`] or [`Error::Raft`]. The process has to end.
@@ -36,7 +36,11 @@ pub(crate) async fn found_or_join(group: &Group, lacks_authority: bool) -> Resul
     let mut rounds = 0u32;
     while !is_initialized(group).await? {
         let peers = group.identity.founders().len();
-        let replies = ask_all(group).await?;
+        // The other founders answer only viewleaders, and without the authority this member can't get such a certificate.
+        if peers > 0 && lacks_authority && matches!(group.network().identity(), Some(tls::Identity::Host(_))) {
+            return Err(Error::NoAuthority);
+        }
+        let Answers { replies, missing } = ask_all(group).await?;
         let running = replies.len() + 1;
         // A member that was admitted later has no such list, and never begins a group.
         if peers > 0 && running > peers / 2 {
@@ -54,7 +58,12 @@ pub(crate) async fn found_or_join(group: &Group, lacks_authority: bool) -> Resul
         if rounds.is_multiple_of(ROUNDS_PER_LOG_LINE) {
             match peers {
                 0 => tracing::info!("admitted to the group; waiting for its leader"),
-                _ => tracing::info!(running, peers, "waiting for a majority of the viewleaders in --peers"),
+                _ => tracing::info!(
+                    running,
+                    peers,
+                    missing = missing.join("; "),
+                    "waiting for a majority of the viewleaders in --peers"
+                ),
             }
         }
         rounds += 1;
@@ -80,15 +89,23 @@ async fn begin(group: &Group) -> Result<(), Error> {
     }
 }
 
-/// Asks all other members who they are, and returns the answers of those with the same list of peers.
-async fn ask_all(group: &Group) -> Result<BTreeMap<u64, HelloReply>, Error> {
+/// What the other founders have answered.
+struct Answers {
+    /// The answers of those with the same list of peers.
+    replies: BTreeMap<u64, HelloReply>,
+    /// The address of each one that is silent or refuses, with the reason.
+    missing: Vec<String>,
+}
+
+/// Asks all other founders who they are.
+async fn ask_all(group: &Group) -> Result<Answers, Error> {
     let mut asking = JoinSet::new();
     for (member, address) in group.identity.other_founders() {
         let mut client = group.peer_clients.client(member, address);
         let address = address.to_owned();
         asking.spawn(async move { (member, address, client.hello(HELLO_TIMEOUT).await) });
     }
-    let mut replies = BTreeMap::new();
+    let (mut replies, mut missing) = (BTreeMap::new(), Vec::new());
     for (member, address, reply) in asking.join_all().await {
         match reply {
             Ok((directory, reply)) => {
@@ -99,10 +116,10 @@ async fn ask_all(group: &Group) -> Result<BTreeMap<u64, HelloReply>, Error> {
                 group.identity.meet(member, directory)?;
                 replies.insert(member, reply);
             }
-            Err(error) => tracing::debug!(%address, %error, "no answer yet"),
+            Err(error) => missing.push(format!("{address}: {error}")),
         }
     }
-    Ok(replies)
+    Ok(Answers { replies, missing })
 }
 
 fn check(group: &Group, address: &str, reply: &HelloReply) -> Result<(), Error> {

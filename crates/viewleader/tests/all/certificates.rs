@@ -57,6 +57,20 @@ async fn an_encrypted_cluster_is_not_founded_without_its_authority() {
     assert!(matches!(cluster.members[0].ended().await, viewleader::Error::NoAuthority));
 }
 
+/// Guards against founders that refuse each other's certificates, and wait for a majority for ever.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_founder_with_only_a_hosts_certificate_names_the_missing_authority() {
+    let (mut cluster, authority) = (Cluster::new(3), Authority::create(ClusterId(7), now_s()).unwrap());
+    for member in &mut cluster.members {
+        member.config.environment.credentials = credentials(&authority, &Identity::Host("a".to_owned()));
+        member.config.environment.host_identity.directory = Some(cluster.directory.path().join("identity"));
+        member.start();
+    }
+    for member in &mut cluster.members {
+        assert!(matches!(member.ended().await, viewleader::Error::NoAuthority));
+    }
+}
+
 /// Guards against a storage node, or somebody with its certificate, who takes the place of another node, and against
 /// such attempts that are missing in the audit log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
