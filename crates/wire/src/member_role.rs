@@ -4,6 +4,8 @@
 pub enum MemberRole {
     Leader,
     Follower,
+    /// A follower that answers, but lacks entries that were committed some seconds ago. No member says this of itself.
+    Behind,
     Candidate,
     /// It receives the log, but doesn't vote.
     Learner,
@@ -18,7 +20,7 @@ pub enum MemberRole {
 impl MemberRole {
     pub fn from_name(name: &str) -> MemberRole {
         use MemberRole::*;
-        let mut known = [Leader, Follower, Candidate, Learner, Shutdown, Unreachable].into_iter();
+        let mut known = [Leader, Follower, Behind, Candidate, Learner, Shutdown, Unreachable].into_iter();
         known.find(|role| role.name() == name).unwrap_or(Unknown)
     }
 
@@ -26,6 +28,7 @@ impl MemberRole {
         match self {
             MemberRole::Leader => "leader",
             MemberRole::Follower => "follower",
+            MemberRole::Behind => "behind",
             MemberRole::Candidate => "candidate",
             MemberRole::Learner => "learner",
             MemberRole::Shutdown => "shutdown",

@@ -76,6 +76,8 @@ pub struct Viewleader {
     pub is_reachable: bool,
     /// It answers, but has no vote yet.
     pub is_joining: bool,
+    /// It answers, but lacks changes that were committed some seconds ago. So it can't confirm new ones.
+    pub is_behind: bool,
     /// The reason that it reports for not working, although it answers.
     pub disabled: Option<String>,
     /// A server of another cluster answers at its address.
@@ -86,6 +88,11 @@ pub struct Viewleader {
 }
 
 impl Viewleader {
+    /// Whether it helps to form a majority now.
+    pub(super) fn counts(&self) -> bool {
+        self.is_reachable && !self.is_joining && !self.is_behind
+    }
+
     pub(super) fn name(&self) -> &str {
         if self.name.is_empty() { &self.address } else { &self.name }
     }

@@ -10,6 +10,7 @@ mod sentence;
 mod service;
 mod sick_servers;
 mod survey;
+mod viewleaders_behind;
 mod whole;
 mod zone_safety;
 
@@ -46,6 +47,7 @@ const CASES: &[Case] = &[
     dead_nodes::node_dead,
     viewleader_sick,
     viewleader_missing,
+    viewleaders_behind::viewleader_behind,
     disk_nearly_full,
     node_behind,
     moves_paused,
@@ -75,7 +77,8 @@ pub fn alarms(facts: &Facts) -> Vec<Trouble> {
             "viewleader {id} ({address}) is missing: start it again, or remove it with dhtctl leaders remove {id}"
         ),
     });
-    let warnings = missing.chain(facts.stuck_moves.iter().cloned()).map(|line| Severity::Warning.because(line));
+    let viewleaders = missing.chain(viewleaders_behind::alarms(facts));
+    let warnings = viewleaders.chain(facts.stuck_moves.iter().cloned()).map(|line| Severity::Warning.because(line));
     warnings.chain(zone_safety::troubles(facts)).chain(facts.concessions.iter().cloned()).collect()
 }
 

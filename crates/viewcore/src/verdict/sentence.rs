@@ -82,8 +82,9 @@ pub(super) fn next_failure(facts: &Facts) -> &'static str {
 
 /// What happens if one more viewleader fails.
 pub(super) fn next_viewleader_failure(facts: &Facts) -> &'static str {
-    let (all, missing) = (facts.viewleaders.len(), facts.missing_viewleaders().count());
-    match (all - missing).saturating_sub(1) > all / 2 {
+    let voters = facts.viewleaders.iter().filter(|viewleader| !viewleader.is_joining).count();
+    let working = facts.viewleaders.iter().filter(|viewleader| viewleader.counts()).count();
+    match working.saturating_sub(1) > voters / 2 {
         true => "Another viewleader could fail as well.",
         false => "If another one fails now, locks and leases can't change, and failed nodes aren't replaced.",
     }

@@ -40,10 +40,9 @@ pub(super) fn is_all_right(facts: &Facts) -> bool {
         incomplete,
         unsettled,
     } = *partitions;
-    let votes = |viewleader: &Viewleader| viewleader.is_reachable && !viewleader.is_joining;
     let works =
         |node: &Node| node.alive && node.has_reported && !node.is_silent && node.sickness.is_none() && !node.low_space;
-    let group_works = *has_leader && !halted && viewleaders.iter().all(votes);
+    let group_works = *has_leader && !halted && viewleaders.iter().all(Viewleader::counts);
     let nodes_work = nodes.iter().all(works) && facts.has_spare_nodes() && !is_paused;
     let lacking = [
         without_majority,

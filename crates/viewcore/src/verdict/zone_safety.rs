@@ -23,7 +23,7 @@ pub fn may_fail(facts: &Facts) -> MayFail {
 /// viewleader, the returned name is empty.
 fn needed_zone(facts: &Facts) -> Option<&str> {
     let voters = || facts.viewleaders.iter().filter(|viewleader| !viewleader.is_joining);
-    let zones = || voters().filter(|viewleader| viewleader.is_reachable).map(|viewleader| viewleader.zone.as_str());
+    let zones = || voters().filter(|viewleader| viewleader.counts()).map(|viewleader| viewleader.zone.as_str());
     let is_needed =
         |zone: &&str| zones().filter(|other| other != zone && !other.is_empty()).count() <= voters().count() / 2;
     zones().find(is_needed).map(|zone| if zones().any(str::is_empty) { "" } else { zone })
@@ -38,7 +38,8 @@ pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
             cause(facts).words(facts)
         ))
     });
-    let are_all_there = facts.zones.may_fail == MayFail::Zone && facts.missing_viewleaders().next().is_none();
+    let are_all_there = facts.zones.may_fail == MayFail::Zone
+        && facts.viewleaders.iter().all(|viewleader| viewleader.is_reachable && !viewleader.is_behind);
     let limit = needed_zone(facts).filter(|_| are_all_there).map(|zone| {
         let why = match zone {
             _ if facts.viewleaders.len() < 3 => "there are too few of them; run three, in three zones".to_owned(),

@@ -315,6 +315,28 @@ fn on_a_single_machine_the_command_starts_the_same_server_again() {
     );
 }
 
+/// Guards against counting on a viewleader that answers, but can't confirm changes.
+#[test]
+fn a_viewleader_that_is_behind_does_not_count() {
+    let mut facts = healthy();
+    facts.zones.may_fail = MayFail::Zone;
+    facts.viewleaders.iter_mut().for_each(|viewleader| viewleader.zone = format!("z{}", viewleader.id));
+    assert_eq!(may_fail(&facts), MayFail::Zone);
+    facts.viewleaders[1].is_behind = true;
+    assert_eq!(may_fail(&facts), MayFail::Node);
+    let [alarm] = &alarms(&facts)[..] else { panic!("{:?}", alarms(&facts)) };
+    assert!(alarm.what.starts_with("viewleader 2 (10.0.2.1:39000) is behind"), "{alarm:?}");
+    let Verdict { sentence, meaning, .. } = verdict(&facts);
+    assert_eq!(sentence, "Viewleader v2 is behind.");
+    assert!(meaning.contains("If another one fails now"), "{meaning}");
+
+    // One of five may be behind, or missing, and leave one to spare. Both together don't.
+    facts.viewleaders.extend([4, 5].map(|id| Viewleader { id, is_reachable: true, ..Viewleader::default() }));
+    assert!(verdict(&facts).meaning.ends_with("Another viewleader could fail as well."));
+    facts.viewleaders[0].is_reachable = false;
+    assert!(verdict(&facts).meaning.contains("If another one fails now"));
+}
+
 /// Each of these alone makes `dhtctl status` say something else than `healthy` or `whole`, or needs an operator.
 const FLAWS: &[fn(&mut Facts, usize)] = &[
     |facts, _| facts.has_leader = false,
@@ -326,6 +348,7 @@ const FLAWS: &[fn(&mut Facts, usize)] = &[
     |facts, at| facts.troubles.push(Severity::ALL[1 + at].because("look")),
     |facts, at| facts.viewleaders[at].is_reachable = false,
     |facts, at| facts.viewleaders[at].is_joining = true,
+    |facts, at| facts.viewleaders[at].is_behind = true,
     |facts, at| facts.nodes[at].alive = false,
     |facts, at| facts.nodes[at].has_reported = false,
     |facts, at| facts.nodes[at].low_space = true,

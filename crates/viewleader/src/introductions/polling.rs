@@ -18,8 +18,12 @@ impl Introductions {
     pub(crate) async fn collect(self) {
         let mut ticks = tokio::time::interval(ASK_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        // The log index that this member had applied in each of the last two rounds, the earlier one first.
+        let mut applied = [0; 2];
         loop {
             ticks.tick().await;
+            let due = applied[0];
+            applied = [applied[1], self.group.describe_itself().last_applied];
             let addresses = self.group.addresses();
             self.environment.agreed_clock().expect(self.group.address(), addresses.values().map(String::as_str));
             let answers = join_all(addresses.values().map(|address| self.ask(address))).await;
@@ -29,9 +33,7 @@ impl Introductions {
                     let member = known.entry(member).or_default();
                     member.address = address;
                     member.has_foreign_server = matches!(answer, Err(NoIntroduction::ForeignServer));
-                    if let Ok(introduction) = answer {
-                        member.hear(introduction);
-                    }
+                    member.end_round(answer.ok(), due);
                 }
             });
         }

@@ -340,6 +340,9 @@ fn config(snapshot_interval: u64) -> Config {
         election_timeout_max: LEADER_HEARD.as_millis() as u64,
         // A leader that has removed itself ends its process, and the others elect the next one.
         removed_leader_step_down: StepDownPolicy::Never,
+        // P56 (all right): a follower that has lost entries gets them again. Otherwise the leader would send it nothing more, while
+        // the follower would still vote with its short log.
+        allow_log_reversion: Some(true),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_interval),
         // Entries that are kept after a snapshot, for members that are slightly behind.
         max_in_snapshot_log_to_keep: snapshot_interval / 5,

@@ -8,7 +8,7 @@
 //!
 //! - A change begins when the previous one is committed and applied here.
 //! - A new member learns its ID after the change that contains it is committed.
-//! - A change is refused if too few members would answer to form a majority.
+//! - A change is refused if too few members would answer, and have the log, to form a majority.
 //! - Every request can be repeated. If the change is already done, the answer is the same.
 
 use super::Group;
@@ -25,10 +25,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// How long a change waits for the previous one.
 const SETTLE_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long a change waits for members that it needs, and that lack committed entries.
+const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(2);
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why the members were not changed.
@@ -151,7 +153,7 @@ impl Group {
         Ok(())
     }
 
-    /// Checks that a majority of these voters answers. `when` describes the change, for the error.
+    /// Checks that a majority of these voters answers, and is not behind. `when` describes the change, for the error.
     pub(super) async fn check_majority(
         &self,
         list: &Arc<MemberList>,
@@ -161,7 +163,11 @@ impl Group {
         let silent = self.silent(list, voters).await;
         let (running, needed) = (voters.len() - silent.len(), voters.len() / 2 + 1);
         if running >= needed {
-            return Ok(());
+            let running = voters.iter().copied().filter(|id| !silent.contains(id)).collect();
+            return self.await_log_on(needed, running).await.map_err(|behind| {
+                let behind = list.describe(behind);
+                NotChanged::Busy(format!("{when}, the group would have no majority until {behind} has caught up"))
+            });
         }
         Err(NotChanged::Refused(format!(
             "{when}, the group would have no majority: {needed} of {} have to run, but only {running} {}; start {} first",
@@ -169,6 +175,24 @@ impl Group {
             if running == 1 { "does" } else { "do" },
             list.describe(silent),
         )))
+    }
+
+    /// Waits a moment until `needed` of these members have all entries that are applied here. Fails with the members that lack some.
+    async fn await_log_on(&self, needed: usize, members: Vec<MemberId>) -> Result<(), Vec<MemberId>> {
+        let mut metrics = self.raft.metrics();
+        let applied = metrics.borrow_watched().last_applied;
+        let deadline = Instant::now() + CATCH_UP_WAIT_MAX;
+        loop {
+            let matched = metrics.borrow_and_update().replication.clone().unwrap_or_default();
+            let lacks = |id: &MemberId| *id != self.identity.member() && matched.get(id).copied().flatten() < applied;
+            let behind: Vec<MemberId> = members.iter().copied().filter(lacks).collect();
+            if members.len() - behind.len() >= needed {
+                return Ok(());
+            }
+            if !matches!(timeout_at(deadline, metrics.changed()).await, Ok(Ok(()))) {
+                return Err(behind);
+            }
+        }
     }
 
     async fn silent(&self, list: &Arc<MemberList>, voters: &BTreeSet<MemberId>) -> Vec<MemberId> {

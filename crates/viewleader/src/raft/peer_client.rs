@@ -1,6 +1,6 @@
 //! Sends messages to the other members.
 
-use super::group_types::{GroupTypes, Snapshot, Vote};
+use super::group_types::{GroupTypes, LogId, Snapshot, Vote};
 use super::member_list::MemberNode;
 use super::messages::{
     ANY_MEMBER, Answer, AppendReply, Candidacy, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply,
@@ -50,6 +50,8 @@ pub(super) struct PeerClient {
     address: String,
     /// Whether the last call was answered. Only changes are logged, not every failed call.
     answers: bool,
+    /// The last entry that the member has confirmed to this client.
+    confirmed: Option<LogId>,
 }
 
 /// Why a call got no usable answer.
@@ -85,7 +87,7 @@ enum Method {
 
 impl PeerClients {
     pub(super) fn client(&self, target: MemberId, address: &str) -> PeerClient {
-        PeerClient { clients: self.clone(), target, address: address.to_owned(), answers: true }
+        PeerClient { clients: self.clone(), target, address: address.to_owned(), answers: true, confirmed: None }
     }
 
     /// Exchanges addresses with the member at `address`, and returns its ID.
@@ -176,6 +178,24 @@ impl PeerClient {
         }
     }
 
+    /// Logs it once if the member lacks an entry that it has confirmed. openraft sends the entry again, and the operator should
+    /// know that the member's disk can't be trusted.
+    fn note_lost_entries(&mut self, reply: AppendReply, previous: Option<LogId>, last: Option<LogId>) {
+        match reply {
+            AppendReply::Stored => self.confirmed = self.confirmed.max(last),
+            AppendReply::Conflict if previous.is_some() && previous <= self.confirmed => {
+                self.confirmed = None;
+                tracing::warn!(
+                    member = self.target,
+                    address = %self.address,
+                    "a viewleader has lost entries that it had confirmed, and gets them again; its data directory is an old \
+                     copy, or its disk loses synced writes"
+                );
+            }
+            _ => {}
+        }
+    }
+
     async fn call<Q: Serialize, A: DeserializeOwned>(
         &mut self,
         method: Method,
@@ -236,6 +256,7 @@ impl RaftNetworkV2<GroupTypes> for PeerClient {
         let timeout = if request.entries.is_empty() { HEARTBEAT_TIMEOUT } else { ENTRIES_TIMEOUT };
         let (previous, last) = (request.prev_log_id, request.last_log_id());
         let reply: AppendReply = self.call(Method::AppendEntries, request, timeout).await?;
+        self.note_lost_entries(reply, previous, last);
         let unfit = || Unreachable::from_string(format!("the answer {reply:?} does not fit the entries")).into();
         reply.result(previous, last).ok_or_else(unfit)
     }

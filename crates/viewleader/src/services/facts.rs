@@ -60,10 +60,12 @@ impl LeadersService {
         let introductions = self.introductions.members();
         let viewleader = |member: &v1::Member| {
             let known = introductions.get(&member.id).cloned().unwrap_or_default();
+            let role = MemberRole::from_name(&member.role);
+            let is_joining = role.is_reachable() && !role.is_voting() && role != MemberRole::Behind;
+            let is_behind = role == MemberRole::Behind || (is_joining && known.is_behind_at(member.last_applied));
             let (disabled, has_foreign_server, known) =
                 (known.disabled(), known.has_foreign_server, known.introduction);
             let (started_by, flags) = start_from_wire(known.started_by.unwrap_or_default());
-            let role = MemberRole::from_name(&member.role);
             Viewleader {
                 id: member.id,
                 name: if member.name.is_empty() { known.name } else { member.name.clone() },
@@ -71,7 +73,8 @@ impl LeadersService {
                 http_address: member.http_address.clone(),
                 zone: known.zone,
                 is_reachable: role.is_reachable(),
-                is_joining: role.is_reachable() && !role.is_voting(),
+                is_joining,
+                is_behind,
                 disabled,
                 has_foreign_server,
                 started_by,

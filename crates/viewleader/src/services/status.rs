@@ -38,6 +38,7 @@ impl LeadersService {
         for member in &mut members {
             let Some(known) = introductions.get(&member.id) else { continue };
             (member.http_address, member.zone) = (known.http_address(), known.introduction.zone.clone());
+            member.role = known.shown_role(&member.role, member.last_applied);
             if known.disabled().is_some() {
                 (member.name, member.role) =
                     (known.introduction.name.clone(), MemberRole::Unreachable.name().to_owned());
@@ -130,9 +131,12 @@ pub(super) fn verdict_to_wire(verdict: &Verdict) -> v1::Verdict {
 /// The members as they have introduced themselves, without asking them again.
 pub(crate) fn known_members(introductions: &Introductions) -> Vec<v1::Member> {
     let member = |(id, known): (u64, KnownMember)| {
-        let (is_reachable, http_address) = (known.is_reachable(), known.http_address());
-        let v1::Introduction { name, role, raft_term, last_applied, zone, .. } = known.introduction;
-        let role = if is_reachable { role } else { MemberRole::Unreachable.name().to_owned() };
+        let role = match known.is_reachable() {
+            true => known.shown_role(&known.introduction.role, known.introduction.last_applied),
+            false => MemberRole::Unreachable.name().to_owned(),
+        };
+        let http_address = known.http_address();
+        let v1::Introduction { name, raft_term, last_applied, zone, .. } = known.introduction;
         v1::Member { id, name, address: known.address, role, raft_term, last_applied, http_address, zone }
     };
     introductions.members().into_iter().map(member).collect()

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, unreachable_pub, reason = "a test fails by panicking")]
 
 mod certificates;
+mod followers_behind;
 mod group;
 mod hostile_messages;
 mod late_orders;

@@ -14,9 +14,9 @@
 //! `SIMULATED_SEEDS=1000 cargo test -p viewleader --test all simulated_network -- --include-ignored` runs more seeds.
 
 use crate::support::client_history::{self, AGAIN_AFTER, CALL_MAX, Seen};
-use crate::support::register;
 use crate::support::simulated_group::{self, MEMBERS, address, channel, members};
 use crate::support::turmoil_network::Random;
+use crate::support::{copy_directory, register};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -388,6 +388,30 @@ fn faults_never_split_the_view_or_lose_what_was_acknowledged() {
             scope.spawn(move || seeds().skip(thread).step_by(threads).for_each(simulate));
         }
     });
+}
+
+/// Guards against a follower that stays behind after its machine was put back to a snapshot. It needs a snapshot with the first
+/// seed, and only entries with the second. The random faults leave this one out: together with others, it may lose entries.
+#[test]
+#[ignore = "slow"]
+fn a_follower_that_has_lost_entries_counts_again() {
+    for seed in [0, 3] {
+        let directory = simulated_group::directory();
+        let mut world = World::new(seed, directory.path());
+        world.run_until_it_works();
+        let [follower, third] = [1, 2].map(|step| (world.node.leader.get() + step) % MEMBERS.len());
+        let (data, copy) = (directory.path().join(follower.to_string()), directory.path().join("copy"));
+        copy_directory(&data, &copy);
+        world.run_for(Duration::from_secs(2));
+        world.sim.crash(MEMBERS[follower]);
+        copy_directory(&copy, &data);
+        world.mend();
+        world.run_for(Duration::from_secs(2));
+        world.sim.crash(MEMBERS[third]);
+        world.run_until_it_works();
+        world.mend();
+        world.check();
+    }
 }
 
 fn simulate(seed: u64) {

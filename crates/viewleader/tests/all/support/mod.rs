@@ -406,6 +406,21 @@ impl Watcher {
     }
 }
 
+/// Replaces the directory `to` by a copy of `from`.
+pub fn copy_directory(from: &std::path::Path, to: &std::path::Path) {
+    if to.exists() {
+        std::fs::remove_dir_all(to).unwrap();
+    }
+    std::fs::create_dir(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        if entry.path().is_dir() {
+            copy_directory(&entry.path(), &to.join(entry.file_name()));
+        } else {
+            std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+        }
+    }
+}
+
 /// Waits until the audit log in this data directory contains `words`.
 pub async fn await_audit_line(directory: &std::path::Path, words: &str) {
     let read = || std::fs::read_to_string(directory.join("audit.jsonl")).unwrap_or_default();
