@@ -2,9 +2,12 @@
 
 use crate::cluster_state::ClusterState;
 use crate::plan::layout::{Concession, Obstacle};
-use crate::words::{number, partitions};
+use crate::words::{list, number, partitions};
 use types::NodeId;
 use types::health::{Severity, Trouble};
+
+/// The most nodes that a line names.
+const NAMED_MAX: usize = 8;
 
 /// A replica that can't leave is an alarm. Everything else is a notice.
 pub(crate) fn trouble(state: &ClusterState, concession: &Concession) -> Trouble {
@@ -41,6 +44,9 @@ pub(crate) fn trouble(state: &ClusterState, concession: &Concession) -> Trouble 
             "{} can't be kept within one group, because nodes there are cordoned or lack room; uncordon them, or free some space",
             partitions(count)
         ),
+        Concession::Uneven { node, percent, by_zones: true } if zone(node).is_empty() => format!(
+            "{node} holds {percent} % more than its weight asks for, because it has no zone; restart it with --zone"
+        ),
         Concession::Uneven { node, percent, by_zones: true } => format!(
             "{node} holds {percent} % more than its weight asks for, so that replicas are in different zones; add nodes to zone {}",
             zone_name(zone(node))
@@ -53,7 +59,19 @@ pub(crate) fn trouble(state: &ClusterState, concession: &Concession) -> Trouble 
     Severity::Notice.because(line)
 }
 
-/// The zone's name for a message. The empty name is a zone like any other, and is shown as `""`.
+/// P64 (zones): the notice about nodes whose zone is [unknown](crate::zones::unknown). It is no alarm, because zones are often added
+/// in a rolling restart, which waits until everything is all right.
+pub(crate) fn unknown_zones(nodes: &[NodeId]) -> Option<Trouble> {
+    let names = list(&Vec::from_iter(nodes.iter().map(NodeId::to_string)), NAMED_MAX, "nodes");
+    let (has, it, each) = if nodes.len() == 1 { ("has", "it", "it") } else { ("have", "they", "each") };
+    (!nodes.is_empty()).then(|| {
+        Severity::Notice.because(format!(
+            "{names} {has} no zone, so {it} may be in any, and some keys may stop if one zone fails; restart {each} with --zone"
+        ))
+    })
+}
+
+/// The zone's name for a message. For the planner, the empty name is a zone like any other. It is shown as `""`.
 pub(crate) fn zone_name(zone: &str) -> &str {
     if zone.is_empty() { "\"\"" } else { zone }
 }

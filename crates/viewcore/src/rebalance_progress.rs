@@ -2,10 +2,10 @@
 //! which data can still be saved where a majority is lost.
 
 use crate::cluster_state::ClusterState;
-use crate::concessions;
 use crate::heartbeats::Heartbeats;
 use crate::plan::Forecast;
 use crate::words::{list, partitions};
+use crate::{concessions, zones};
 use std::collections::BTreeSet;
 use types::health::Severity;
 use types::placement::Outlook;
@@ -92,6 +92,7 @@ pub fn outlook(state: &ClusterState, forecast: &Forecast) -> Outlook {
         if trouble.severity == Severity::Notice { &mut outlook.concessions } else { &mut outlook.unfinished }
             .push(trouble.what);
     }
+    outlook.concessions.extend(concessions::unknown_zones(&zones::unknown(state)).map(|notice| notice.what));
     for are_removed in [false, true] {
         outlook.unfinished.extend(left_on_dead_nodes(state, forecast, are_removed));
     }

@@ -1,9 +1,12 @@
 //! P64 (zones): computes whether partitions keep their majority when any one zone fails.
+//!
+//! The planner treats all nodes without a zone as one more zone. In truth they may be in any zone, so nothing that is promised to
+//! operators relies on them: see [`unknown`] and [`Zones::known_suffice`].
 
 use crate::cluster_state::ClusterState;
 use std::collections::BTreeMap;
 use types::placement::MayFail;
-use types::{Configuration, NodeId, PartitionId};
+use types::{Configuration, NodeId, NodeInfo, PartitionId};
 
 /// How many of a partition's `replicas` may fail without loss of the majority. That many may share a zone.
 pub(crate) fn spare(replicas: usize) -> usize {
@@ -36,6 +39,16 @@ pub(crate) fn suffice(sizes: &[usize], replicas: usize) -> bool {
     places(sizes, spare(replicas)) >= replicas
 }
 
+/// The nodes without a zone, if other nodes have one. Only nodes that store a partition, or can get one, count.
+pub(crate) fn unknown(state: &ClusterState) -> Vec<NodeId> {
+    let matters =
+        |info: &&NodeInfo| info.alive && !info.duty.leaves() || state.configurations().any(|(_, it)| it.names(info.id));
+    if !state.nodes().filter(|info| !info.zone.is_empty()).any(|info| matters(&info)) {
+        return Vec::new();
+    }
+    state.nodes().filter(|info| info.zone.is_empty()).filter(matters).map(|info| info.id).collect()
+}
+
 /// The zone of each node, numbered from 0 without gaps.
 pub(crate) struct Zones(BTreeMap<NodeId, usize>);
 
@@ -60,8 +73,13 @@ impl Zones {
 
     /// Whether the cluster's nodes are in enough zones: dead ones included, but not draining or removed nodes.
     pub(crate) fn suffice_for(&self, state: &ClusterState) -> bool {
-        let staying = state.nodes().filter(|info| !info.duty.leaves()).map(|info| info.id);
-        state.view().is_some_and(|view| self.suffice(staying, view.replication.into()))
+        self.known_suffice(state, |_| true)
+    }
+
+    /// Whether the nodes that `count` are in enough zones. Draining and removed nodes never count, nor do nodes without a zone.
+    pub(crate) fn known_suffice(&self, state: &ClusterState, counts: impl Fn(NodeId) -> bool) -> bool {
+        let staying = state.nodes().filter(|info| !info.duty.leaves() && !info.zone.is_empty() && counts(info.id));
+        state.view().is_some_and(|view| self.suffice(staying.map(|info| info.id), view.replication.into()))
     }
 
     /// Whether one zone has so many of these members that the others are no majority.

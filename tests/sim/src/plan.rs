@@ -124,6 +124,8 @@ pub(crate) struct Plan {
     pub(crate) founders: usize,
     /// Failure domains.
     pub(crate) zones: usize,
+    /// This machine is in a zone like all others, but its node is started without one.
+    pub(crate) without_zone: Option<usize>,
     /// The first so many machines are preferred as primaries.
     pub(crate) preferred: usize,
     /// A power of two.
@@ -227,6 +229,7 @@ impl Plan {
             nodes,
             founders,
             zones: [1, 1, 2, 3][random.index(4)],
+            without_zone: None,
             partitions,
             replication,
             clients: random.between(2, 8) as usize,

@@ -32,7 +32,8 @@ pub struct Forecast {
     pub moves: Vec<PlannedMove>,
     /// The goals that are still not reached after all moves.
     pub concessions: Vec<Concession>,
-    /// P64 (zones): whether the nodes are in enough zones for any one zone to fail. Nodes that leave or are gone don't count.
+    /// P64 (zones): whether the nodes are in enough zones for any one zone to fail. Nodes that leave, are gone or have no zone
+    /// don't count.
     pub zones_suffice: bool,
     /// How the replicas are spread now, and after all moves.
     pub now: Spread,
@@ -50,7 +51,7 @@ impl Forecast {
         let now = spread(&problem.sites, &Vec::from_iter(present));
         let all = layout::all_rounds(&mut problem, &mut groups);
         let moves = all.steps.iter().map(|step| PlannedMove::of(&problem, step)).collect();
-        let zones_suffice = problem.zones_suffice();
+        let zones_suffice = Zones::of(state).known_suffice(state, |node| !gone.contains(&node));
         Forecast {
             moves,
             concessions: all.concessions,

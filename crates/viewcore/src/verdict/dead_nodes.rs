@@ -1,4 +1,4 @@
-//! The case of dead storage nodes whose partitions all have a majority.
+//! The cases of dead storage nodes whose partitions all have a majority.
 
 use super::commands::{another_node_beside, elsewhere_beside, host, restart_node};
 use super::facts::{Facts, Node};
@@ -10,21 +10,50 @@ use types::Duty;
 use types::health::Severity;
 
 pub(super) fn node_dead(facts: &Facts) -> Option<Verdict> {
-    let first = facts.dead().min_by_key(|node| (node.is_replaced, node.duty == Duty::Removed, node.dead_for_ms))?;
+    let urgency = |node: &&Node| (node.is_empty, node.is_replaced, node.duty == Duty::Removed, node.dead_for_ms);
+    let first = facts.dead().min_by_key(urgency)?;
+    if first.is_empty && facts.has_spare_nodes() && zones_suffice_without_dead(facts) {
+        return None;
+    }
+    let waited_for = Vec::from_iter(waited_for(facts));
+    let remove = format!("dhtctl node remove {}", arguments(waited_for.iter().copied()));
     let (names, are) = named(facts.dead());
     let users = what_users_notice(facts);
     let held = facts.concessions.iter().find(|trouble| trouble.severity > Severity::Notice);
-    let is_being_replaced = first.is_replaced && facts.has_spare_nodes() && !facts.is_paused && held.is_none();
+    // With too few nodes that accept replicas, some partitions may still find one.
+    let is_filling = facts.nodes.iter().any(|node| node.arriving > 0);
+    let has_receivers = facts.can_rebuild() || facts.has_spare_nodes() && is_filling;
+    let is_being_replaced = first.is_replaced && !first.is_empty && has_receivers && !facts.is_paused && held.is_none();
     // If the zones don't suffice without a dead node that stays in the cluster, rebuilding its replicas is not enough.
     if is_being_replaced && (first.duty.leaves() || zones_suffice_without_dead(facts)) {
         let complete = number(facts.partitions.all - facts.partitions.incomplete);
         let (all, replicas) = (partitions(facts.partitions.all), facts.replication);
         let meaning = format!("{users} {complete} of {all} have all {replicas} replicas again.");
+        let (names, are) = named(facts.dead_with_data());
         let verdict = said(Level::Care, format!("{names} {are} being replaced."), meaning);
-        return Some(verdict.advise("Nothing to do. To watch it in a terminal:", "dhtctl rebalance status --watch"));
+        let watch = "dhtctl rebalance status --watch";
+        return Some(match waited_for.len() {
+            0 => verdict.advise("Nothing to do. To watch it in a terminal:", watch),
+            count => verdict
+                .advise("To watch it in a terminal:", watch)
+                .then(format!("If {} won't come back: {remove}", if count == 1 { "it" } else { "they" })),
+        });
     }
     let sentence = format!("{}{names} {are} dead. Nothing is lost.", zone_is_down(facts, first));
     let verdict = said(Level::Care, sentence, format!("{users} {}", next_failure(facts)));
+    if facts.has_spare_nodes() && !facts.can_rebuild() {
+        let cordoned = || facts.nodes.iter().filter(|node| node.alive && node.duty == Duty::Cordoned);
+        let advice = match first.duty {
+            Duty::Removed => "Too few nodes accept replicas. Let the cordoned ones take over:".to_owned(),
+            _ => format!("Start {} again{}, or let cordoned nodes take over:", first.id, host(facts, &first.address)),
+        };
+        let verdict = verdict.advise(advice, format!("dhtctl node uncordon {}", arguments(cordoned())));
+        return Some(if waited_for.is_empty() {
+            verdict
+        } else {
+            verdict.then(format!("They take over after: {remove}"))
+        });
+    }
     // A removed node would be refused if it started again.
     if first.duty == Duty::Removed {
         let verdict = match facts.is_paused {
@@ -36,8 +65,6 @@ pub(super) fn node_dead(facts: &Facts) -> Option<Verdict> {
         };
         return Some(verdict.then(held.map_or(String::new(), |held| format!("{}.", held.what))));
     }
-    let waited_for = Vec::from_iter(facts.dead().filter(|node| !node.duty.leaves()).map(|node| node.id.to_string()));
-    let remove = format!("dhtctl node remove {}", waited_for.join(" "));
     if facts.has_spare_nodes() && zones_suffice_without_dead(facts) && !first.is_replaced {
         let it =
             if waited_for.len() == 1 { "it won't come back, replace it" } else { "they won't come back, replace them" };
@@ -68,10 +95,35 @@ pub(super) fn node_dead(facts: &Facts) -> Option<Verdict> {
     })
 }
 
+/// A dead node stays in the cluster after its replicas are rebuilt, because it may return. It endangers nothing, so this case comes late.
+pub(super) fn empty_node_dead(facts: &Facts) -> Option<Verdict> {
+    let dead = || waited_for(facts).filter(|node| node.is_empty);
+    let first = dead().next()?;
+    let (names, are) = named(dead());
+    let (holds, it, they) = if dead().count() == 1 { ("It holds", "it", "it") } else { ("They hold", "them", "they") };
+    let meaning = format!("{} {holds} no replicas: other nodes have them all.", what_users_notice(facts));
+    let verdict = said(Level::Care, format!("{names} {are} dead. Nothing is lost."), meaning);
+    let verdict = verdict.advise(
+        format!("If {they} won't come back, remove {it}:"),
+        format!("dhtctl node remove {}", arguments(dead())),
+    );
+    Some(verdict.then(format!("Otherwise start {} again{}.", first.id, host(facts, &first.address))))
+}
+
+/// The dead nodes that stay in the cluster until they return, or an operator removes them.
+fn waited_for(facts: &Facts) -> impl Iterator<Item = &Node> {
+    facts.dead().filter(|node| !node.duty.leaves())
+}
+
+/// The nodes as the arguments of a command.
+fn arguments<'a>(nodes: impl Iterator<Item = &'a Node>) -> String {
+    Vec::from_iter(nodes.map(|node| node.id.to_string())).join(" ")
+}
+
 /// P64 (zones): whether the living, active nodes are in enough zones. It is also true if the zones don't suffice even with the dead nodes.
 fn zones_suffice_without_dead(facts: &Facts) -> bool {
     let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
-    for node in facts.nodes.iter().filter(|node| node.alive && node.duty == Duty::Active) {
+    for node in facts.nodes.iter().filter(|node| node.alive && node.duty == Duty::Active && !node.zone.is_empty()) {
         *sizes.entry(&node.zone).or_default() += 1;
     }
     !facts.zones.suffice || zones::suffice(&Vec::from_iter(sizes.into_values()), facts.replication as usize)

@@ -42,10 +42,12 @@ pub struct Facts {
 }
 
 /// P64 (zones).
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ZoneSafety {
-    /// Whether the nodes, dead ones included, are in enough zones for any one to fail.
+    /// Whether the nodes that have a zone, dead ones included, are in enough zones for any one to fail.
     pub suffice: bool,
+    /// The nodes that have no zone although others have one. They may be in any zone.
+    pub unknown: Vec<NodeId>,
     /// The partitions that would lose their majority with the loss of one zone even if all nodes worked.
     pub exposed: usize,
     /// How many of the exposed partitions have too few replicas, and how many have too many.
@@ -116,8 +118,10 @@ pub struct Node {
     pub duty: Duty,
     /// `None` if it is alive, or if there is no leader.
     pub dead_for_ms: Option<u64>,
-    /// Whether its replicas are being rebuilt on other nodes.
+    /// Whether its replicas are to be rebuilt on other nodes, or have been.
     pub is_replaced: bool,
+    /// No partition needs it: not as a replica, a learner or a prior member.
+    pub is_empty: bool,
     pub low_space: bool,
     /// P66 (room): its disk is too small for its share. `fitting_weight` is a weight with which the share would fit, if there is one.
     pub is_too_small: bool,
@@ -162,6 +166,11 @@ impl Facts {
         self.nodes.iter().filter(|node| !node.alive && !node.sickness.as_ref().is_some_and(Sickness::puts_out))
     }
 
+    /// The dead nodes that some partition needs.
+    pub(super) fn dead_with_data(&self) -> impl Iterator<Item = &Node> {
+        self.dead().filter(|node| !node.is_empty)
+    }
+
     /// The nodes whose sickness is of this kind.
     pub(super) fn sick(&self, is_meant: fn(&Sickness) -> bool) -> impl Iterator<Item = (&Node, &Sickness)> {
         self.nodes.iter().filter_map(move |node| Some((node, node.sickness.as_ref().filter(|it| is_meant(it))?)))
@@ -185,8 +194,13 @@ impl Facts {
         self.nodes.iter().filter(|node| node.alive && !node.duty.leaves()).count()
     }
 
-    /// Whether the living nodes can take over all replicas of the dead ones.
+    /// Whether the living nodes, cordoned ones included, are enough for all replicas.
     pub(super) fn has_spare_nodes(&self) -> bool {
         self.holders() >= self.replication as usize
+    }
+
+    /// Whether enough nodes accept replicas to take over all those of the dead nodes.
+    pub(super) fn can_rebuild(&self) -> bool {
+        self.nodes.iter().filter(|node| node.alive && node.duty == Duty::Active).count() >= self.replication as usize
     }
 }

@@ -54,6 +54,7 @@ const CASES: &[Case] = &[
     too_few_nodes,
     whole::replicas_missing,
     zone_safety::zone_exposed,
+    dead_nodes::empty_node_dead,
     other_alarm,
     whole::viewleader_joining,
     reports_missing,

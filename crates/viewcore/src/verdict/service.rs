@@ -14,14 +14,14 @@ pub(super) fn majority_lost(facts: &Facts) -> Option<Verdict> {
     let can = if without_majority == all { "can" } else { "can't" };
     let sentence = format!("{whose} {can} be read or written.");
     // The node that died last has the newest data, and all the other nodes need it.
-    let Some(last) = facts.dead().min_by_key(|node| node.dead_for_ms.unwrap_or(u64::MAX)) else {
+    let Some(last) = facts.dead_with_data().min_by_key(|node| node.dead_for_ms.unwrap_or(u64::MAX)) else {
         let meaning = format!("{} lost most of their replicas to damage.", partitions(without_majority));
         return Some(said(Level::Bad, sentence, meaning).advise("See which, and what can be saved:", "dhtctl recover"));
     };
-    let (names, are) = named(facts.dead());
+    let (names, are) = named(facts.dead_with_data());
     let verdict =
         said(Level::Bad, sentence, format!("{names} {are} dead. Everything acknowledged is still on their disks."));
-    let one = if facts.dead().count() == 1 { "it" } else { "one of them" };
+    let one = if facts.dead_with_data().count() == 1 { "it" } else { "one of them" };
     Some(match restart_node(facts, last) {
         Some(command) => verdict
             .advise(format!("Start {one} again, {}{}:", last.id, host(facts, &last.address)), command)

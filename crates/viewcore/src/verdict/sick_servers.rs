@@ -28,10 +28,13 @@ pub(super) fn node_sick(facts: &Facts) -> Option<Verdict> {
     let meaning = format!("{}: {sickness}. {}", node.id, next_failure(facts));
     let verdict = said(Level::Care, format!("{names} {are} sick. Nothing is lost."), meaning);
     let verdict = verdict.advise(remedy(facts, node, sickness), "");
-    Some(match sickness.puts_out() && facts.has_spare_nodes() {
-        true => verdict.then(format!("Like a dead node, it is replaced after {}.", duration(facts.replace_after_ms))),
-        false => verdict,
-    })
+    Some(verdict.then(match sickness.puts_out() {
+        true if node.is_empty => format!("It holds no replicas. To give it up: dhtctl node remove {}", node.id),
+        true if facts.can_rebuild() && !facts.is_paused => {
+            format!("Like a dead node, it is replaced after {}.", duration(facts.replace_after_ms))
+        }
+        _ => String::new(),
+    }))
 }
 
 pub(super) fn node_behind(facts: &Facts) -> Option<Verdict> {

@@ -7,8 +7,9 @@ use crate::heartbeats::Heartbeats;
 use crate::leader::Leader;
 use crate::partition_health::{self, PartitionHealth};
 use crate::plan::layout::Concession;
-use crate::zones::Zones;
+use crate::zones::{self, Zones};
 use std::collections::{BTreeMap, BTreeSet};
+use types::placement::MayFail;
 use types::{Configuration, NodeId, NodeInfo, PartitionId};
 
 /// The condition of the storage nodes and their partitions.
@@ -94,6 +95,9 @@ impl Survey {
     fn of_state(state: &ClusterState, working: &ClusterState, heartbeats: &Heartbeats) -> Survey {
         let (view, health) = (state.view(), partition_health::check(working, heartbeats));
         let (loads, arriving) = (partition_health::loads(state), arriving(state, None));
+        // Few partitions have a learner or prior members.
+        let changing = state.configurations().flat_map(|(_, it)| it.prior.iter().chain(&it.learner));
+        let changing = BTreeSet::from_iter(changing);
         let node = |info: &NodeInfo| Node {
             id: info.id,
             address: info.address.clone(),
@@ -102,6 +106,7 @@ impl Survey {
             alive: info.alive,
             duty: info.duty,
             is_replaced: info.duty.leaves(),
+            is_empty: !loads.contains_key(&info.id) && !changing.contains(&info.id),
             replicas: loads.get(&info.id).map_or(0, |load| load.replicas),
             arriving: arriving.get(&info.id).copied().unwrap_or(0),
             ..Node::default()
@@ -142,7 +147,9 @@ fn zone_safety(state: &ClusterState, heartbeats: &Heartbeats, nodes: &[Node]) ->
         working.contains(&node) && state.is_usable(partition, node) && !is_behind
     };
     let (suffice, may_fail) = (zones.suffice_for(state), zones.may_fail(state, confirms));
-    let mut safety = ZoneSafety { suffice, may_fail, ..ZoneSafety::default() };
+    let unknown = zones::unknown(state);
+    let may_fail = if unknown.is_empty() { may_fail } else { may_fail.min(MayFail::Node) };
+    let mut safety = ZoneSafety { suffice, unknown, may_fail, ..ZoneSafety::default() };
     let replication = state.view().map_or(0, |view| usize::from(view.replication));
     for (_, configuration) in state.configurations() {
         if let Some(members) = [&configuration.replicas, &configuration.prior].into_iter().find(|it| zones.expose(it)) {

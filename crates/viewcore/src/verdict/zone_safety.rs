@@ -2,7 +2,7 @@
 
 use super::facts::{Facts, Node};
 use super::sentence::{Level, Verdict, named, said, what_users_notice};
-use crate::concessions::zone_name;
+use crate::concessions::{unknown_zones, zone_name};
 use crate::words::partitions;
 use crate::zones;
 use std::collections::BTreeMap;
@@ -29,7 +29,8 @@ fn needed_zone(facts: &Facts) -> Option<&str> {
     zones().find(is_needed).map(|zone| if zones().any(str::is_empty) { "" } else { zone })
 }
 
-/// A warning for partitions that would stop if one zone failed, and a notice if only the viewleaders may not survive that.
+/// A warning for partitions that would stop if one zone failed, a notice about nodes without a zone, and a notice if only the
+/// viewleaders may not survive the loss of a zone.
 pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
     let exposed = Some(facts.zones.exposed).filter(|exposed| facts.zones.suffice && *exposed > 0).map(|exposed| {
         Severity::Warning.because(format!(
@@ -49,7 +50,7 @@ pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
         Severity::Notice
             .because(format!("the storage nodes would survive the loss of a zone, but the viewleaders may not: {why}"))
     });
-    exposed.into_iter().chain(limit)
+    exposed.into_iter().chain(unknown_zones(&facts.zones.unknown)).chain(limit)
 }
 
 pub(super) fn zone_exposed(facts: &Facts) -> Option<Verdict> {

@@ -2,14 +2,16 @@
 
 use crate::support::{all_serve, change, ids, registration};
 use std::collections::BTreeSet;
-use types::placement::GroupSize;
+use types::health::Severity;
+use types::placement::{GroupSize, MayFail};
 use types::{ClusterId, Duty, NodeId, PartitionCount};
 use viewcore::heartbeats::{NodeReport, PartitionSize};
 use viewcore::notes::{Moment, Notes};
 use viewcore::plan::replica_moves::next_steps;
 use viewcore::plan::{self, MoveQueue, PartitionIndex};
+use viewcore::verdict::{Facts, Survey, alarms};
 use viewcore::{
-    Bootstrap, ClusterState, Command, Event, Heartbeat, Heartbeats, Leader, LeaderSettings, Registration, Step,
+    Bootstrap, ClusterState, Command, Event, Heartbeat, Heartbeats, Leader, LeaderSettings, Registration, Serving, Step,
 };
 
 fn bootstrap(cluster: ClusterId) -> Bootstrap {
@@ -61,6 +63,68 @@ fn a_repair_is_given_up_when_its_zone_returns() {
     assert!(repairs > 0 && state.moves().len() == repairs);
     change(&mut state, |change| change.alive = ids([3]));
     assert_eq!(advance(&mut state, &heartbeats, &[], queue), vec![Step::GiveUp; repairs]);
+}
+
+/// What a leader knows when every node has reported, and every primary serves.
+fn facts(state: &ClusterState) -> Facts {
+    let mut leader = leader(state);
+    for node in state.nodes().map(|info| info.id) {
+        let led = state.configurations().filter(|(_, it)| it.primary() == Some(node));
+        let serving = led.map(|(partition, it)| Serving { partition, term: it.term, ..Serving::default() }).collect();
+        leader.step(0, Event::Heartbeat(node, Heartbeat { serving, ..Heartbeat::default() }), state);
+    }
+    Survey::new(state, &leader, 0).facts
+}
+
+fn with_zones(zones: &[&str]) -> ClusterState {
+    let mut state = ClusterState::default();
+    state.apply(&Command::Bootstrap(bootstrap(ClusterId(7)))).unwrap();
+    for (zone, nonce) in zones.iter().zip(1..) {
+        let registration = Registration { zone: (*zone).to_owned(), ..registration(0, 1, nonce) };
+        state.apply(&Command::Register(registration)).unwrap();
+    }
+    let map = plan::first_map(&state, &mut MoveQueue::default()).unwrap();
+    state.apply(&Command::Change(map)).unwrap();
+    state
+}
+
+/// P64 (zones). Guards against a promise that takes the lack of a zone for one more zone.
+#[test]
+fn a_node_without_a_zone_may_be_in_any() {
+    let notices = |state: &ClusterState| {
+        let about_zones = alarms(&facts(state)).into_iter().filter(|it| it.what.contains(" no zone"));
+        Vec::from_iter(about_zones.inspect(|it| assert_eq!(it.severity, Severity::Notice)).map(|it| it.what))
+    };
+    for (zones, may_fail, suffice, named) in [
+        (&["a", "b", "c"][..], MayFail::Zone, true, None),
+        (&["", "", ""], MayFail::Node, false, None),
+        (&["a", "b", "c", ""], MayFail::Node, true, Some("n4 has no zone")),
+        (&["a", "", "b", ""], MayFail::Node, false, Some("n2 and n4 have no zone")),
+    ] {
+        let state = with_zones(zones);
+        let (safety, (_, outlook), notices) = (facts(&state).zones, leader(&state).outlook(0, &state), notices(&state));
+        assert_eq!((safety.may_fail, safety.suffice, outlook.zones_suffice), (may_fail, suffice, suffice), "{zones:?}");
+        assert_eq!(notices.first().and_then(|line| line.split(',').next()), named);
+        assert!(notices.iter().all(|line| outlook.concessions.contains(line)), "{outlook:?}");
+    }
+}
+
+/// P64 (zones). Guards against an upgrade that moves data, and against a node that counts although it has left.
+#[test]
+fn a_node_without_a_zone_keeps_its_share_and_counts_until_it_is_empty() {
+    let (unknown, fourth) = (with_zones(&["a", "b", "c", ""]), with_zones(&["a", "b", "c", "d"]));
+    assert!(unknown.configurations().eq(fourth.configurations()));
+    assert_eq!(leader(&unknown).moves(0, &unknown).planned, []);
+
+    let drain = Command::Operate(types::Operation::SetDuty { node: NodeId(4), duty: Duty::Draining });
+    let (mut holding, mut empty) = (unknown, with_zones(&["a", "b", "c"]));
+    empty.apply(&Command::Register(registration(0, 1, 4))).unwrap();
+    assert_eq!(facts(&empty).zones.may_fail, MayFail::Node, "it is about to get replicas");
+    for (state, may_fail, is_empty) in [(&mut holding, MayFail::Node, false), (&mut empty, MayFail::Zone, true)] {
+        state.apply(&drain).unwrap();
+        let facts = facts(state);
+        assert_eq!((facts.zones.may_fail, facts.nodes[3].is_empty), (may_fail, is_empty));
+    }
 }
 
 /// P66 (room). Guards against a move that was planned before the disk filled up.

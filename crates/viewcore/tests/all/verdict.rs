@@ -285,6 +285,39 @@ fn zones_are_promised_only_if_any_one_may_fail() {
     );
 }
 
+/// Guards against "is being replaced" when that is over or can't happen, and against advice that leads nowhere.
+#[test]
+fn a_node_is_being_replaced_only_while_its_replicas_are_rebuilt() {
+    let gone = || Node { is_replaced: true, ..dead(3) };
+    let with = |third: Node, change: fn(&mut Facts)| {
+        verdict(&after(|facts| {
+            facts.nodes = vec![node(1), node(2), third, node(4)];
+            change(facts);
+        }))
+    };
+    let underway = with(gone(), |_| {});
+    assert_eq!(underway.sentence, "n3 is being replaced.");
+    assert_eq!(underway.afterwards, "If it won't come back: dhtctl node remove n3");
+
+    let cordoned = with(gone(), |facts| facts.nodes[3].duty = Duty::Cordoned);
+    assert_eq!((&*cordoned.sentence, &*cordoned.command), ("n3 is dead. Nothing is lost.", "dhtctl node uncordon n4"));
+
+    let replaced = || Node { is_empty: true, replicas: 0, ..gone() };
+    let over = with(replaced(), |_| {});
+    assert_eq!((&*over.sentence, &*over.command), ("n3 is dead. Nothing is lost.", "dhtctl node remove n3"));
+    assert_eq!(over.meaning, "Users notice nothing. It holds no replicas: other nodes have them all.");
+    let sick = with(Node { sickness: Some(Sickness::Disabled("it hangs".into())), ..replaced() }, |_| {});
+    assert!(sick.afterwards.ends_with("dhtctl node remove n3"), "{sick:?}");
+
+    // The replaced node hides no other problem, and starting it would cure none.
+    let missing = with(replaced(), |facts| facts.viewleaders[1].is_reachable = false);
+    assert_eq!(missing.sentence, "Viewleader v2 is missing.");
+    assert_eq!(
+        with(replaced(), |facts| facts.partitions.without_majority = 1).advice,
+        "See which, and what can be saved:"
+    );
+}
+
 /// Guards against `systemctl` in the playground, where no unit exists.
 #[test]
 fn on_a_single_machine_the_command_starts_the_same_server_again() {
@@ -350,6 +383,7 @@ const FLAWS: &[fn(&mut Facts, usize)] = &[
     |facts, at| facts.viewleaders[at].is_joining = true,
     |facts, at| facts.viewleaders[at].is_behind = true,
     |facts, at| facts.nodes[at].alive = false,
+    |facts, at| (facts.nodes[at].alive, facts.nodes[at].is_empty) = (false, true),
     |facts, at| facts.nodes[at].has_reported = false,
     |facts, at| facts.nodes[at].low_space = true,
     |facts, at| facts.nodes[at].sickness = Some(Sickness::Disabled("it hangs".into())),
@@ -376,6 +410,7 @@ const HARMLESS: &[fn(&mut Facts, usize)] = &[
     |facts, at| facts.nodes[at].arriving = 7,
     |facts, at| facts.nodes[at].is_preferred = true,
     |facts, at| facts.nodes[at].zone = "west".into(),
+    |facts, at| facts.zones.unknown.push(facts.nodes[at].id),
 ];
 
 proptest! {

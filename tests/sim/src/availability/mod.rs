@@ -84,7 +84,8 @@ struct Run {
 
 pub(crate) fn run(seed: u64, detail: TraceDetail) -> Report {
     let mut random = Random::new(seed);
-    let (plan, load) = plan::draw(&mut random);
+    let (mut plan, load) = plan::draw(&mut random);
+    plan.without_zone = (seed % 4 == 3).then_some((seed / 4) as usize % plan.nodes);
     let (writers, outages) = (Writers::new(&load, plan.partition_count()), Outages::new(plan.nodes));
     let troubles = Troubles::draw(&mut random);
     let mut world = World::new(random, plan, detail);

@@ -1,4 +1,6 @@
 //! P64 (zones): no move lets a partition depend on one zone, and `status` promises a zone only if any one may fail.
+//!
+//! Moves are judged by the zones that the nodes report. Promises are judged by the zones that their machines are really in.
 
 use super::outages::Kind;
 use super::scene::{Finding, Scene};
@@ -25,9 +27,13 @@ pub(super) struct Zones {
     overpromised_since: Option<Micros>,
 }
 
+/// Whether the replicas are a majority without any one of the zones that they report.
+fn is_spread(view: &View, replicas: &[NodeId]) -> bool {
+    survives(replicas, |node| view.nodes.get(node).map(|info| &info.zone), |_| true)
+}
+
 /// Whether those that work are a majority without any one zone.
-fn survives(view: &View, replicas: &[NodeId], works: impl Fn(NodeId) -> bool) -> bool {
-    let zone = |node: &NodeId| view.nodes.get(node).map(|info| &info.zone);
+fn survives<Z: PartialEq>(replicas: &[NodeId], zone: impl Fn(&NodeId) -> Z, works: impl Fn(NodeId) -> bool) -> bool {
     let outside = |of: &NodeId| replicas.iter().filter(|node| zone(node) != zone(of) && works(**node)).count();
     replicas.iter().all(|node| 2 * outside(node) > replicas.len())
 }
@@ -47,8 +53,9 @@ impl Zones {
         self.look_at_moves(scene, view)?;
         let since = self.overpromised_since.take();
         let Some(status) = status else { return Ok(()) };
-        let exposed = scene.configurations().find(|(_, it)| !survives(view, &it.replicas, |_| true));
-        if let Some((partition, _)) = exposed.filter(|_| status.verdict.level == Level::Fine && suffice(view, |_| true))
+        let exposed = scene.configurations().find(|(_, it)| !is_spread(view, &it.replicas));
+        let has_zone = |node: NodeId| view.nodes.get(&node).is_some_and(|info| !info.zone.is_empty());
+        if let Some((partition, _)) = exposed.filter(|_| status.verdict.level == Level::Fine && suffice(view, has_zone))
         {
             return Err(format!("{partition} needs one zone although the zones suffice, but everything is all right"));
         }
@@ -58,7 +65,8 @@ impl Zones {
             |node: NodeId| scene.machine(node).is_some_and(|at| scene.outages.kind(at) == Some(Kind::NarrowLink));
         let fragile = scene.configurations().find(|(partition, it)| {
             let works = |node| (scene.works(node) || is_slow(node)) && !scene.needs_snapshot(*partition, it, node);
-            is_promised && !survives(view, &it.replicas, works)
+            let true_zone = |node: &NodeId| scene.machine(*node).map(|at| at % scene.world.ctx.plan.zones);
+            is_promised && !survives(&it.replicas, true_zone, works)
         });
         self.overpromised_since = fragile.map(|_| since.unwrap_or(scene.now()));
         match fragile.zip(self.overpromised_since) {
@@ -89,8 +97,7 @@ impl Zones {
                 .is_some_and(|known| configuration.replicas.iter().any(|node| !known.contains(node)));
             let is_repair = before.iter().any(|node| !configuration.replicas.contains(node) && is_gone(*node));
             let is_exception = !is_news || is_repair || is_recent(self.too_few_at);
-            if survives(view, &before, |_| true) && !survives(view, &configuration.replicas, |_| true) && !is_exception
-            {
+            if is_spread(view, &before) && !is_spread(view, &configuration.replicas) && !is_exception {
                 return Err(format!(
                     "{partition} has moved from {before:?} to {:?}, and needs one zone now",
                     configuration.replicas

@@ -44,7 +44,10 @@ impl Node {
                 nonce: BootNonce((self.machine as u64) << 32 | start),
                 address: format!("node{}:1", self.machine),
                 http_address: String::new(),
-                zone: format!("z{}", self.machine % ctx.plan.zones),
+                zone: match ctx.plan.without_zone == Some(self.machine) {
+                    true => String::new(),
+                    false => format!("z{}", self.machine % ctx.plan.zones),
+                },
                 weight: 100,
                 highest_epoch,
                 highest_promised: disk.highest_promised(),

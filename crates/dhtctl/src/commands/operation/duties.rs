@@ -2,11 +2,11 @@
 
 use crate::connection::admin::Admin;
 use crate::terminal::{output, question};
-use client::{Moves, Order};
+use client::{Moves, Order, Outlook};
 use daemon::{Exit, Failure};
 use types::{Duty, Epoch, NodeId, View};
 
-/// Returns the epoch from which the nodes have the duty, and the moves that follow.
+/// Returns the epoch from which the nodes have the duty, the moves that follow, and what they lead to.
 ///
 /// P64 (zones): if too few zones are left afterwards, it asks at a terminal unless `is_confirmed`, and otherwise warns.
 pub(crate) async fn give(
@@ -14,7 +14,7 @@ pub(crate) async fn give(
     nodes: &[NodeId],
     duty: Duty,
     is_confirmed: bool,
-) -> Result<(Epoch, Moves), Failure> {
+) -> Result<(Epoch, Moves, Outlook), Failure> {
     let warning = format!(
         "without {}, the other nodes are in too few zones: some keys will stop if one zone fails; to keep that safety, first add \
          a node to the zone that is left empty",
@@ -33,7 +33,7 @@ pub(crate) async fn give(
     if has_to_warn && !outlook.zones_suffice {
         output::note(&format!("warning: {warning}"));
     }
-    Ok((epoch, moves))
+    Ok((epoch, moves, outlook))
 }
 
 /// An empty node that leaves is forgotten, so a repeated order is refused because it has worked. The view tells.

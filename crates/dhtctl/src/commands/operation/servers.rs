@@ -9,7 +9,7 @@ use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{counted, print};
 use crate::terminal::waiting;
 use clap::Args;
-use client::{Moves, Operation};
+use client::{Moves, Operation, Outlook};
 use daemon::{Exit, Failure};
 use indicatif::ProgressBar;
 use rustix::process::{Pid, test_kill_process};
@@ -119,11 +119,11 @@ pub(crate) async fn remove(globals: &GlobalFlags, flags: RmServerFlags) -> Resul
     let (node, address) = (server.id, server.address.clone());
     // The replicas of a dead server can only be rebuilt on others.
     if server.alive {
-        let (epoch, _) = duties::give(&admin, &[node], Duty::Draining, flags.yes).await?;
+        let (epoch, ..) = duties::give(&admin, &[node], Duty::Draining, flags.yes).await?;
         wait_until_empty(&admin, &[node], epoch).await?;
     }
     let epoch = match duties::give(&admin, &[node], Duty::Removed, flags.yes).await {
-        Ok((epoch, _)) => epoch,
+        Ok((epoch, ..)) => epoch,
         Err(refused) if admin.view().await?.nodes.contains_key(&node) => return Err(refused),
         // It died when it was empty, so it is forgotten already.
         Err(_) => admin.view().await?.epoch,
@@ -172,12 +172,28 @@ pub(crate) async fn add(globals: &GlobalFlags, flags: AddServerFlags) -> Result<
         }
     };
     wait_until_complete(&admin, Epoch(0)).await?;
+    // Moves also end if they can't go on, for example while another node is dead.
+    let (_, outlook) = admin.outlook_with_retries().await?;
+    let view = admin.with_retries(async || admin.confirmed_view().await).await?;
+    let held = view.configurations.iter().filter(|configuration| configuration.replicas.contains(&node)).count();
     print(
         globals.output,
-        || format!("{node} at {address} serves its share of the data"),
-        || json!({ "node": node.0, "address": address }),
+        || format!("{node} at {address} {}", share_text(held, view.configurations.len(), &outlook)),
+        || json!({ "node": node.0, "address": address, "partitions": held }),
         || vec![node.0.to_string()],
     )
+}
+
+/// What an added server has got, and then a line for each goal that the moves have not reached.
+fn share_text(held: usize, all: usize, outlook: &Outlook) -> String {
+    let unreached = Vec::from_iter(outlook.unfinished.iter().chain(&outlook.concessions));
+    let share = format!("{held} of {}", counted(all, "partition"));
+    let text = match held {
+        0 => "has joined, but holds no partition".to_owned(),
+        _ if unreached.is_empty() => format!("serves its share of the data: {share}"),
+        _ => format!("has joined, and holds {share}"),
+    };
+    unreached.into_iter().fold(text, |text, line| format!("{text}\n{line}"))
 }
 
 /// # Errors
@@ -270,6 +286,17 @@ mod tests {
     use super::*;
     use crate::commands::inspection::nodes::tests::node;
     use types::{ClusterId, PartitionCount};
+
+    /// Guards against "serves its share" for a server that has got less, or nothing.
+    #[test]
+    fn an_added_server_is_said_to_hold_what_it_holds() {
+        let mut outlook = Outlook::default();
+        assert_eq!(share_text(12, 16, &outlook), "serves its share of the data: 12 of 16 partitions");
+        assert_eq!(share_text(0, 1, &outlook), "has joined, but holds no partition");
+        outlook.unfinished.push("n2 is dead".into());
+        assert_eq!(share_text(0, 16, &outlook), "has joined, but holds no partition\nn2 is dead");
+        assert_eq!(share_text(3, 16, &outlook), "has joined, and holds 3 of 16 partitions\nn2 is dead");
+    }
 
     /// Guards against removing another server than the one that was named.
     #[test]

@@ -25,7 +25,10 @@ pub(crate) const HELP: &str = "Checks whether every server answers, whether all 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
     let progress = Progress::of_servers();
     let leaders = globals.leaders(flags)?;
-    let status = Admin::new(globals, flags)?.status().await;
+    let (status, notices) = match Admin::new(globals, flags)?.status_in_detail().await {
+        Ok((status, details)) => (Ok(status), details.notices),
+        Err(failure) => (Err(failure), Vec::new()),
+    };
     let addresses = match &status {
         Ok(status) => of_status(status),
         Err(failure) => {
@@ -47,7 +50,8 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
     let stores = join_all(nodes.map(store)).await.into_iter().flatten().collect();
     drop(progress);
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let checks = checks::all(&Facts { status: status.map_err(|failure| failure.message), servers, stores, now_s });
+    let checks =
+        checks::all(&Facts { status: status.map_err(|failure| failure.message), notices, servers, stores, now_s });
     let healthy = checks.iter().all(Check::is_passed);
     output::print(
         globals.output,

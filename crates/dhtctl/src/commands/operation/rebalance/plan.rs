@@ -163,7 +163,7 @@ impl Plan {
         let tolerates =
             format!("can lose {} now, {} afterwards", tolerated(self.tolerates_now), tolerated(self.tolerates_then));
         if self.moves == 0 {
-            return format!("{table}\n\nnothing has to move\n{tolerates}");
+            return format!("{table}\n\nnothing will move\n{tolerates}");
         }
         let paused = if self.paused { "\nmoves are paused; start them with: dhtctl rebalance resume" } else { "" };
         format!(
@@ -338,7 +338,7 @@ can lose no node now, any 1 node afterwards"
     #[test]
     fn the_plan_says_if_nothing_will_happen() {
         let text = Plan::new(&Moves { tolerates_now: 1, tolerates_then: 1, ..Moves::default() }, &status(3)).text();
-        assert!(text.contains("\n\nnothing has to move\n"), "{text}");
+        assert!(text.contains("\n\nnothing will move\n"), "{text}");
         let paused = Plan::new(&Moves { paused: true, ..joining() }, &status(4)).text();
         assert!(paused.ends_with("start them with: dhtctl rebalance resume"), "{paused}");
     }
