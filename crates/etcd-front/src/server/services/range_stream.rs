@@ -42,13 +42,11 @@ impl RangeStream {
             if snapshot.head.id != *namespace_id {
                 return Err(Refusal::Compacted);
             }
-            let chunk =
-                unfinished.next_chunk(&snapshot.state, &service.rights(call, call.method.needs(), &snapshot)?)?;
+            let chunk = unfinished.step(&snapshot.state, &service.rights(call, call.method.needs(), &snapshot)?)?;
             drop(snapshot);
+            let Some(chunk) = chunk else { continue };
             if chunk.header.is_some() {
                 *listing = None;
-            } else if chunk.kvs.is_empty() {
-                continue;
             }
             let response = RangeStreamResponse { range_response: Some(chunk) };
             return Ok(Some(service.encode(call, response, *namespace_id).await));
