@@ -136,10 +136,9 @@ impl Checksums {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// redb's header, and the length of its file.
-    pub(super) fn header(&self) -> (Vec<u8>, u64) {
-        let state = self.state();
-        (state.header.to_vec(), state.pages_bytes)
+    /// redb's header.
+    pub(super) fn header(&self) -> Vec<u8> {
+        self.state().header.to_vec()
     }
 
     /// Checks pages that were read at `offset`. `content` is shorter than `bytes` if the file has ended.

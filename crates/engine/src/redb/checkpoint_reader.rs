@@ -7,7 +7,8 @@
 
 use super::checked_file::Checksums;
 use crate::uncached_file::UncachedFile;
-use ::redb::{BackendError, Builder, Error, ReadOnlyDatabase, StorageBackend};
+use ::redb::{BackendError, Builder, DatabaseError, Error, ReadOnlyDatabase, StorageBackend};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,12 +16,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// Where redb's header says that a writer has the file open. redb refuses to read such a file.
 const FLAGS_OFFSET: usize = 9;
 const FLAG_RECOVERY_REQUIRED: u8 = 2;
+/// Where redb's header describes the file, with five numbers of 32 bits.
+const LAYOUT_OFFSET: usize = 12;
 
 /// redb's header as a durable commit has left it.
 #[derive(Debug)]
 pub(super) struct Checkpoint {
     header: Vec<u8>,
-    pages_bytes: u64,
     is_outdated: AtomicBool,
     read_bytes: AtomicU64,
 }
@@ -28,9 +30,9 @@ pub(super) struct Checkpoint {
 impl Checkpoint {
     /// Must be called right after a durable commit.
     pub(super) fn take(checksums: &Checksums) -> Checkpoint {
-        let (mut header, pages_bytes) = checksums.header();
+        let mut header = checksums.header();
         header[FLAGS_OFFSET] &= !FLAG_RECOVERY_REQUIRED;
-        Checkpoint { header, pages_bytes, is_outdated: AtomicBool::new(false), read_bytes: AtomicU64::new(0) }
+        Checkpoint { header, is_outdated: AtomicBool::new(false), read_bytes: AtomicU64::new(0) }
     }
 
     /// Must be called before the next durable commit.
@@ -51,8 +53,24 @@ impl Checkpoint {
     pub(super) fn open(self: &Arc<Self>, path: &Path, checksums: &Checksums) -> Result<ReadOnlyDatabase, Error> {
         let file =
             CheckpointFile { checkpoint: self.clone(), pages: UncachedFile::open(path)?, checksums: checksums.clone() };
-        Ok(Builder::new().set_cache_size(0).open_read_only_with_backend(file)?)
+        Builder::new().set_cache_size(0).open_read_only_with_backend(file).map_err(|error| match error {
+            // This says nothing about the disk: the header comes from memory, and a damaged page has an error of its own.
+            DatabaseError::RepairAborted => Error::Io(io::Error::other("redb refuses to open the last checkpoint")),
+            other => other.into(),
+        })
     }
+}
+
+/// The length of the file according to redb's header. redb refuses to read a file of any other length.
+///
+/// The real file may be longer even right after a durable commit. redb then updates its lists of free pages, which can extend the file.
+pub(super) fn file_bytes(header: &[u8]) -> u64 {
+    let numbers = header[LAYOUT_OFFSET..].as_chunks::<4>().0;
+    let [page_bytes, region_header_pages, region_data_pages, full_regions, last_data_pages] =
+        std::array::from_fn(|index| u64::from(u32::from_le_bytes(numbers[index])));
+    let partial_region_pages = if last_data_pages > 0 { region_header_pages + last_data_pages } else { 0 };
+    // The first page is the header's.
+    page_bytes * (1 + full_regions * (region_header_pages + region_data_pages) + partial_region_pages)
 }
 
 #[derive(Debug)]
@@ -64,7 +82,7 @@ struct CheckpointFile {
 
 impl StorageBackend for CheckpointFile {
     fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.checkpoint.pages_bytes)
+        Ok(file_bytes(&self.checkpoint.header))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {

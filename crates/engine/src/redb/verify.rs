@@ -47,12 +47,14 @@ impl RedbEngine {
 
     /// See [`Engine::rebuild`](crate::Engine::rebuild).
     pub(super) fn rebuild_from_checkpoint(&self) -> Result<Vec<Keyspace>, EngineError> {
-        let checkpoint = match self.commit_durably() {
+        let committed = self.commit_durably();
+        // Held to the end. Another checkpoint would make the reads fail, and healthy keyspaces would be left out.
+        let last = self.writer.lock().map_err(|_| write_panicked())?;
+        let checkpoint = match committed {
+            Ok(checkpoint) => last.clone().unwrap_or(checkpoint),
             // As after a crash, the write-ahead log has what came after the last one.
-            Err(error) if error.is_damage() => {
-                self.writer.lock().map_err(|_| write_panicked())?.clone().ok_or(error)?
-            }
-            checkpoint => checkpoint?,
+            Err(error) if error.is_damage() => last.clone().ok_or(error)?,
+            Err(error) => return Err(error),
         };
         let open = || checkpoint.open(&self.path, &self.checksums);
         // If this fails, the error isn't about one keyspace.
