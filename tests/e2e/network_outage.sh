@@ -24,27 +24,27 @@ within() {
     done
 }
 
-DHT_PARTITIONS=4 "$dhtctl" playground --leaders 1 --storage 1 --etcd --data-dir "$work/cluster" >"$work/log" 2>&1 &
+DHT_PARTITIONS=4 "$dhtctl" playground --leaders 1 --storage 1 --etcd --port-base 26000 --data-dir "$work/cluster" >"$work/log" 2>&1 &
 
 # The key is `k`, which is `aw==` in base64.
 write() {
-    curl -sf -X PUT -d "{\"value\": \"$1\"}" localhost:13800/kvs/keys/k &&
-        curl -sf -d "{\"key\": \"aw==\", \"value\": \"$(printf %s "$1" | base64)\"}" localhost:2379/v3/kv/put
+    curl -sf -X PUT -d "{\"value\": \"$1\"}" localhost:26300/kvs/keys/k &&
+        curl -sf -d "{\"key\": \"aw==\", \"value\": \"$(printf %s "$1" | base64)\"}" localhost:26500/v3/kv/put
 }
 all_heard() { grep -q "$1" "$work/http" && grep -q "$(printf %s "$1" | base64)" "$work/etcd" && grep -q '^set' "$work/redis"; }
 writes_are_heard() { write "$1" && all_heard "$1"; }
 within 120 write first
 
-curl -sN --no-keepalive 'localhost:13800/kvs/watch?key=k' >"$work/http" &
-curl -sN --no-keepalive --http2-prior-knowledge -d '{"create_request": {"key": "aw=="}}' localhost:2379/v3/watch >"$work/etcd" &
-exec 3<>/dev/tcp/127.0.0.1/6379
+curl -sN --no-keepalive 'localhost:26300/kvs/watch?key=k' >"$work/http" &
+curl -sN --no-keepalive --http2-prior-knowledge -d '{"create_request": {"key": "aw=="}}' localhost:26500/v3/watch >"$work/etcd" &
+exec 3<>/dev/tcp/127.0.0.1/26400
 printf 'SUBSCRIBE __keyspace@0__:k\r\n' >&3
 cat <&3 >>"$work/redis" &
 within 60 writes_are_heard before
 
 # Long enough that a ping after a minute of silence would fall into the start of the outage.
 sleep 55
-ports='{ 13800, 6379, 2379 }'
+ports='{ 26300, 26400, 26500 }'
 nft "table inet cut { chain in { type filter hook input priority 0; tcp dport $ports drop; tcp sport $ports drop; }; }"
 sleep 120
 nft delete table inet cut
