@@ -1,8 +1,9 @@
 //! The cases of dead storage nodes whose partitions all have a majority.
 
+use super::claims::{Claims, next_failure, what_users_notice};
 use super::commands::{another_node_beside, elsewhere_beside, host, restart_node};
 use super::facts::{Facts, Node};
-use super::sentence::{Level, Verdict, named, next_failure, said, what_users_notice};
+use super::sentence::{Level, Verdict, named, said};
 use crate::words::{duration, number, partitions};
 use crate::zones;
 use std::collections::BTreeMap;
@@ -28,9 +29,10 @@ pub(super) fn node_dead(facts: &Facts) -> Option<Verdict> {
     if is_being_replaced && (first.duty.leaves() || zones_suffice_without_dead(facts)) {
         let complete = number(facts.partitions.all - facts.partitions.incomplete);
         let (all, replicas) = (partitions(facts.partitions.all), facts.replication);
-        let meaning = format!("{users} {complete} of {all} have all {replicas} replicas again.");
+        let meaning = users.and(format!("{complete} of {all} have all {replicas} replicas again."));
         let (names, are) = named(facts.dead_with_data());
-        let verdict = said(Level::Care, format!("{names} {are} being replaced."), meaning);
+        let claims = Claims { is_rebuilding: true, ..Claims::default() };
+        let verdict = said(Level::Care, claims.in_words(format!("{names} {are} being replaced.")), meaning);
         let watch = "dhtctl rebalance status --watch";
         return Some(match waited_for.len() {
             0 => verdict.advise("Nothing to do. To watch it in a terminal:", watch),
@@ -40,7 +42,7 @@ pub(super) fn node_dead(facts: &Facts) -> Option<Verdict> {
         });
     }
     let sentence = format!("{}{names} {are} dead. Nothing is lost.", zone_is_down(facts, first));
-    let verdict = said(Level::Care, sentence, format!("{users} {}", next_failure(facts)));
+    let verdict = said(Level::Care, sentence, users.and(next_failure(facts)));
     if facts.has_spare_nodes() && !facts.can_rebuild() {
         let cordoned = || facts.nodes.iter().filter(|node| node.alive && node.duty == Duty::Cordoned);
         let advice = match first.duty {
@@ -101,7 +103,7 @@ pub(super) fn empty_node_dead(facts: &Facts) -> Option<Verdict> {
     let first = dead().next()?;
     let (names, are) = named(dead());
     let (holds, it, they) = if dead().count() == 1 { ("It holds", "it", "it") } else { ("They hold", "them", "they") };
-    let meaning = format!("{} {holds} no replicas: other nodes have them all.", what_users_notice(facts));
+    let meaning = what_users_notice(facts).and(format!("{holds} no replicas: other nodes have them all."));
     let verdict = said(Level::Care, format!("{names} {are} dead. Nothing is lost."), meaning);
     let verdict = verdict.advise(
         format!("If {they} won't come back, remove {it}:"),

@@ -3,6 +3,7 @@
 //! `dhtctl status` and the web console show the same verdict. Everything is all right only if [`whole`] finds all [`Facts`] good.
 //! Otherwise the first of the [`CASES`] that applies says what is wrong.
 
+mod claims;
 mod commands;
 mod dead_nodes;
 mod facts;
@@ -14,14 +15,16 @@ mod viewleaders_behind;
 mod whole;
 mod zone_safety;
 
+pub use claims::Claims;
 pub use facts::{Facts, Node, Partitions, Restore, Viewleader, ZoneSafety};
 pub use sentence::{Level, Verdict};
 pub use survey::Survey;
 pub use zone_safety::may_fail;
 
 use crate::words::{duration, number, partitions};
+use claims::{Text, next_viewleader_failure, served, what_users_notice};
 use commands::{another_node, another_node_beside, elsewhere, elsewhere_beside, host, restart_viewleader};
-use sentence::{named, next_viewleader_failure, said, what_users_notice};
+use sentence::{named, said};
 use service::{majority_lost, no_confirmation, no_primary, nodes_silent};
 use sick_servers::{node_behind, node_sick, sick_majority, viewleader_sick};
 use types::Duty;
@@ -191,8 +194,8 @@ fn move_stuck(facts: &Facts) -> Option<Verdict> {
 
 fn viewleader_missing(facts: &Facts) -> Option<Verdict> {
     let first = facts.missing_viewleaders().next()?;
-    let (users, next) = (what_users_notice(facts), next_viewleader_failure(facts));
-    let verdict = said(Level::Care, format!("Viewleader {} is missing.", first.name()), format!("{users} {next}"));
+    let meaning = what_users_notice(facts).and(next_viewleader_failure(facts));
+    let verdict = said(Level::Care, format!("Viewleader {} is missing.", first.name()), meaning);
     let start = format!("Start it again{}", host(facts, &first.address));
     Some(match restart_viewleader(facts, first) {
         Some(command) => verdict.advise(format!("{start}:"), command),
@@ -208,8 +211,8 @@ fn disk_nearly_full(facts: &Facts) -> Option<Verdict> {
     let (names, _) = named(full.iter().copied());
     let (disks, are, they) = if full.len() == 1 { ("disk", "is", "It takes") } else { ("disks", "are", "They take") };
     let meaning = match facts.partitions.unserved {
-        0 => format!("{they} no new values. Other replicas do, so users notice nothing."),
-        _ => format!("{they} no new values. {}", what_users_notice(facts)),
+        0 => served(format!("{they} no new values. Other replicas do, so users notice nothing.")),
+        _ => Text::from(format!("{they} no new values.")).and(what_users_notice(facts)),
     };
     let place = if full.len() == 1 { host(facts, &first.address) } else { " there".to_owned() };
     let verdict = said(Level::Care, format!("The {disks} of {names} {are} nearly full."), meaning);
@@ -217,7 +220,7 @@ fn disk_nearly_full(facts: &Facts) -> Option<Verdict> {
 }
 
 fn moves_paused(facts: &Facts) -> Option<Verdict> {
-    let meaning = format!("{} New nodes stay empty, and failed ones are not replaced.", what_users_notice(facts));
+    let meaning = what_users_notice(facts).and("New nodes stay empty, and failed ones are not replaced.");
     facts
         .is_paused
         .then(|| said(Level::Care, "Moving data is paused.", meaning).advise("To continue:", "dhtctl rebalance resume"))
@@ -275,18 +278,27 @@ fn all_right(facts: &Facts) -> Verdict {
         None if !facts.full_namespaces.is_empty() => "Compact what is full, or raise its quota.".to_owned(),
         None => "Nothing to do.".to_owned(),
     };
+    said(Level::Fine, "Everything is all right.", served(meaning)).advise(advice, "").then(spare_servers(facts))
+}
+
+/// What may fail while everything is all right.
+fn spare_servers(facts: &Facts) -> Text {
+    let claims = Claims {
+        spare_nodes: facts.tolerates as usize,
+        spare_viewleaders: facts.viewleaders.len().saturating_sub(1) / 2,
+        has_spare_zone: may_fail(facts) == MayFail::Zone,
+        ..Claims::default()
+    };
     let any = |count: usize, what: &str| match count {
         0 => None,
         1 => Some(format!("any one {what}")),
         count => Some(format!("any {count} {what}s")),
     };
-    let spare_viewleaders = facts.viewleaders.len().saturating_sub(1) / 2;
-    let spare = [any(facts.tolerates as usize, "storage node"), any(spare_viewleaders, "viewleader")];
+    let spare = [any(claims.spare_nodes, "storage node"), any(claims.spare_viewleaders, "viewleader")];
     let spare = spare.into_iter().flatten().collect::<Vec<_>>().join(" and ");
-    let afterwards = match spare.strip_prefix('a') {
-        Some(_) if may_fail(facts) == MayFail::Zone => format!("Any one zone may fail without harm. So may {spare}."),
+    claims.in_words(match spare.strip_prefix('a') {
+        Some(_) if claims.has_spare_zone => format!("Any one zone may fail without harm. So may {spare}."),
         Some(rest) => format!("A{rest} may fail without harm."),
         None => "But no server may fail: there is no spare one.".to_owned(),
-    };
-    said(Level::Fine, "Everything is all right.", meaning).advise(advice, "").then(afterwards)
+    })
 }

@@ -1,6 +1,7 @@
 //! A verdict, and how its parts are put together.
 
-use super::facts::{Facts, Node};
+use super::claims::{Claims, Text};
+use super::facts::Node;
 use crate::words::list;
 
 /// The severity of a verdict.
@@ -38,12 +39,22 @@ pub struct Verdict {
     pub command: String,
     /// What happens then, or what else can be done; may be empty.
     pub afterwards: String,
+    /// What these sentences promise.
+    pub claims: Claims,
 }
 
 /// A verdict without advice. [`Verdict::advise`] and [`Verdict::then`] add the rest.
-pub(super) fn said(level: Level, sentence: impl Into<String>, meaning: impl Into<String>) -> Verdict {
+pub(super) fn said(level: Level, sentence: impl Into<Text>, meaning: impl Into<Text>) -> Verdict {
     let (sentence, meaning) = (sentence.into(), meaning.into());
-    Verdict { level, sentence, meaning, advice: String::new(), command: String::new(), afterwards: String::new() }
+    Verdict {
+        level,
+        sentence: sentence.words,
+        meaning: meaning.words,
+        advice: String::new(),
+        command: String::new(),
+        afterwards: String::new(),
+        claims: sentence.claims.and(meaning.claims),
+    }
 }
 
 impl Verdict {
@@ -51,8 +62,9 @@ impl Verdict {
         Verdict { advice: advice.into(), command: command.into(), ..self }
     }
 
-    pub(super) fn then(self, afterwards: impl Into<String>) -> Verdict {
-        Verdict { afterwards: afterwards.into(), ..self }
+    pub(super) fn then(self, afterwards: impl Into<Text>) -> Verdict {
+        let Text { words, claims } = afterwards.into();
+        Verdict { afterwards: words, claims: self.claims.and(claims), ..self }
     }
 }
 
@@ -63,29 +75,4 @@ const NAMED_MAX: usize = 4;
 pub(super) fn named<'a>(nodes: impl Iterator<Item = &'a Node>) -> (String, &'static str) {
     let names: Vec<String> = nodes.map(|node| node.id.to_string()).collect();
     (list(&names, NAMED_MAX, "nodes"), if names.len() == 1 { "is" } else { "are" })
-}
-
-/// P56 (all right): users notice nothing only if every partition is known to be served.
-pub(super) fn what_users_notice(facts: &Facts) -> &'static str {
-    if facts.partitions.unserved == 0 { "Users notice nothing." } else { "Requests for some keys have to wait." }
-}
-
-/// What happens if one more storage node fails.
-pub(super) fn next_failure(facts: &Facts) -> &'static str {
-    match facts.tolerates {
-        0 if facts.partitions.incomplete == facts.partitions.all => "If another node fails now, reads and writes stop.",
-        0 => "If another node fails now, some keys can't be read or written.",
-        _ if facts.partitions.unsettled > 0 || facts.awaits_reports() => "Stop no other node until all have caught up.",
-        _ => "Another node could fail as well.",
-    }
-}
-
-/// What happens if one more viewleader fails.
-pub(super) fn next_viewleader_failure(facts: &Facts) -> &'static str {
-    let voters = facts.viewleaders.iter().filter(|viewleader| !viewleader.is_joining).count();
-    let working = facts.viewleaders.iter().filter(|viewleader| viewleader.counts()).count();
-    match working.saturating_sub(1) > voters / 2 {
-        true => "Another viewleader could fail as well.",
-        false => "If another one fails now, locks and leases can't change, and failed nodes aren't replaced.",
-    }
 }

@@ -1,8 +1,9 @@
 //! The cases in which partitions are not served.
 
+use super::claims::what_users_notice;
 use super::commands::{host, restart_node};
 use super::facts::{Facts, Partitions};
-use super::sentence::{Level, Verdict, named, said, what_users_notice};
+use super::sentence::{Level, Verdict, named, said};
 use crate::words::partitions;
 
 pub(super) fn majority_lost(facts: &Facts) -> Option<Verdict> {
@@ -61,8 +62,11 @@ pub(super) fn no_confirmation(facts: &Facts) -> Option<Verdict> {
 pub(super) fn nodes_silent(facts: &Facts) -> Option<Verdict> {
     let (names, are) = Some(named(facts.nodes.iter().filter(|node| node.is_silent))).filter(|it| !it.0.is_empty())?;
     let (level, meaning) = match facts.partitions.unserved {
-        0 => (Level::Care, what_users_notice(facts).to_owned()),
-        count => (Level::Bad, format!("Unless only the viewleaders are cut off, {} can't be used.", partitions(count))),
+        0 => (Level::Care, what_users_notice(facts)),
+        count => (
+            Level::Bad,
+            format!("Unless only the viewleaders are cut off, {} can't be used.", partitions(count)).into(),
+        ),
     };
     let verdict = said(level, format!("{names} {are} silent."), meaning);
     Some(verdict.advise("Check the machines, and the network between them and the viewleaders.", ""))

@@ -1,8 +1,9 @@
 //! The cases about servers that answer but don't work. P37 (sick servers).
 
+use super::claims::{Text, next_failure, next_viewleader_failure};
 use super::commands::host;
 use super::facts::{Facts, Node, Viewleader};
-use super::sentence::{Level, Verdict, named, next_failure, next_viewleader_failure, said};
+use super::sentence::{Level, Verdict, named, said};
 use crate::Sickness;
 use crate::words::duration;
 
@@ -25,7 +26,7 @@ pub(super) fn node_sick(facts: &Facts) -> Option<Verdict> {
     let is_meant = |sickness: &Sickness| *sickness != Sickness::Behind;
     let (node, sickness) = facts.sick(is_meant).next()?;
     let (names, are) = named(facts.sick(is_meant).map(|(node, _)| node));
-    let meaning = format!("{}: {sickness}. {}", node.id, next_failure(facts));
+    let meaning = Text::from(format!("{}: {sickness}.", node.id)).and(next_failure(facts));
     let verdict = said(Level::Care, format!("{names} {are} sick. Nothing is lost."), meaning);
     let verdict = verdict.advise(remedy(facts, node, sickness), "");
     Some(verdict.then(match sickness.puts_out() {
@@ -41,7 +42,7 @@ pub(super) fn node_behind(facts: &Facts) -> Option<Verdict> {
     let behind = || facts.sick(|sickness| *sickness == Sickness::Behind);
     let (node, sickness) = behind().next()?;
     let (names, are) = named(behind().map(|(node, _)| node));
-    let meaning = format!("{}: {sickness}. {}", node.id, next_failure(facts));
+    let meaning = Text::from(format!("{}: {sickness}.", node.id)).and(next_failure(facts));
     Some(said(Level::Care, format!("{names} {are} behind."), meaning).advise(remedy(facts, node, sickness), ""))
 }
 
@@ -62,7 +63,7 @@ fn remedy(facts: &Facts, node: &Node, sickness: &Sickness) -> String {
 pub(super) fn viewleader_sick(facts: &Facts) -> Option<Verdict> {
     let (first, why) = facts.missing_viewleaders().find_map(|member| Some((member, why_missing(member)?)))?;
     let state = if first.has_foreign_server { "missing" } else { "sick" };
-    let meaning = format!("{why} {}", next_viewleader_failure(facts));
+    let meaning = Text::from(why).and(next_viewleader_failure(facts));
     let verdict = said(Level::Care, format!("Viewleader {} is {state}.", first.name()), meaning);
     let repair =
         if first.has_foreign_server { "Start it at another address, with --addresses-changed" } else { "Repair that" };

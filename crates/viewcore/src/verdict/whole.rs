@@ -1,7 +1,8 @@
 //! P56 (all right): the conditions for the verdict "Everything is all right", and the cases that fall just short of it.
 
+use super::claims::{Text, next_failure, what_users_notice};
 use super::facts::{Facts, Node, Partitions, Viewleader};
-use super::sentence::{Level, Verdict, named, next_failure, said, what_users_notice};
+use super::sentence::{Level, Verdict, named, said};
 use crate::words::partitions;
 use types::health::Severity;
 
@@ -66,7 +67,8 @@ pub(super) fn replicas_missing(facts: &Facts) -> Option<Verdict> {
         (names, _) if names.is_empty() => names,
         (names, are) => format!(" {names} {are} being filled."),
     };
-    let meaning = format!("A replica is missing for {}.{filling} {}", partitions(count), next_failure(facts));
+    let meaning =
+        Text::from(format!("A replica is missing for {}.{filling}", partitions(count))).and(next_failure(facts));
     let verdict = said(Level::Care, "Some keys have too few replicas.", meaning);
     Some(verdict.advise("Stop no server until they are complete. To watch that:", "dhtctl rebalance status --watch"))
 }

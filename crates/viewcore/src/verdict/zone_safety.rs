@@ -1,7 +1,8 @@
 //! P64 (zones): finds what may fail, and explains why no zone may fail although the nodes are in enough zones.
 
+use super::claims::what_users_notice;
 use super::facts::{Facts, Node};
-use super::sentence::{Level, Verdict, named, said, what_users_notice};
+use super::sentence::{Level, Verdict, named, said};
 use crate::concessions::{unknown_zones, zone_name};
 use crate::words::partitions;
 use crate::zones;
@@ -56,12 +57,11 @@ pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
 pub(super) fn zone_exposed(facts: &Facts) -> Option<Verdict> {
     let exposed = Some(facts.zones.exposed).filter(|exposed| facts.zones.suffice && *exposed > 0)?;
     let cause = cause(facts);
-    let meaning = format!(
-        "{} But {} would stop if one zone failed: {}.",
-        what_users_notice(facts),
+    let meaning = what_users_notice(facts).and(format!(
+        "But {} would stop if one zone failed: {}.",
         partitions(exposed),
         cause.words(facts)
-    );
+    ));
     let verdict = said(Level::Care, "No zone may fail yet.", meaning);
     Some(match cause {
         Cause::Closed(zone) => match in_zone(facts, zone).find(|node| node.alive && node.duty == Duty::Cordoned) {

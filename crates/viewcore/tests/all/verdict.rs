@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use types::health::Severity;
 use types::placement::MayFail;
 use types::{Duty, NodeId, StartedBy};
-use viewcore::verdict::{Facts, Level, Node, Partitions, Restore, Viewleader, ZoneSafety, alarms, may_fail};
+use viewcore::verdict::{Claims, Facts, Level, Node, Partitions, Restore, Viewleader, ZoneSafety, alarms, may_fail};
 use viewcore::{Sickness, Verdict, verdict};
 
 /// Three viewleaders and three storage nodes on six machines, run by systemd. Everything is all right.
@@ -245,6 +245,37 @@ fn a_verdict_reads_well() {
     assert!(verdict(&preferring).meaning.ends_with("3 nodes. Preferred as primary: n2."));
 }
 
+/// The simulator checks only the claims. Guards against a promise that they leave out.
+#[test]
+fn the_claims_are_what_the_words_promise() {
+    let served = Claims { is_served: true, ..Claims::default() };
+    let spare = Claims { spare_nodes: 1, spare_viewleaders: 1, ..served };
+    let zoned = after(|facts| {
+        facts.zones.may_fail = MayFail::Zone;
+        facts.viewleaders.iter_mut().for_each(|viewleader| viewleader.zone = format!("z{}", viewleader.id));
+    });
+    let one_of_five = after(|facts| {
+        facts.viewleaders.extend([4, 5].map(|id| Viewleader { id, is_reachable: id == 4, ..Viewleader::default() }));
+    });
+    let replacing = after(|facts| facts.nodes.push(Node { is_replaced: true, ..dead(4) }));
+    for (facts, words, claims) in [
+        (healthy(), "Any one storage node and any one viewleader may fail", spare),
+        (zoned, "Any one zone may fail", Claims { has_spare_zone: true, ..spare }),
+        (with_dead([3]), "Users notice nothing. If another node fails now", served),
+        (after(|facts| facts.nodes.push(dead(4))), "Another node could fail", Claims { spare_nodes: 1, ..served }),
+        (one_of_five, "Another viewleader could fail", Claims { spare_viewleaders: 1, ..served }),
+        (replacing, "is being replaced", Claims { is_rebuilding: true, ..served }),
+        (after(|facts| facts.partitions.without_majority = 1), "can't be read", Claims::default()),
+    ] {
+        let verdict = verdict(&facts);
+        assert!(
+            format!("{} {} {}", verdict.sentence, verdict.meaning, verdict.afterwards).contains(words),
+            "{verdict:?}"
+        );
+        assert_eq!(verdict.claims, claims, "{verdict:?}");
+    }
+}
+
 /// P64 (zones). Guards against a promise that forgets the viewleaders, and against advice that costs a zone.
 #[test]
 fn zones_are_promised_only_if_any_one_may_fail() {
@@ -429,6 +460,8 @@ proptest! {
         prop_assert_eq!(verdict.level == Level::Fine, flaws.is_empty(), "{:?}", verdict);
         prop_assert_eq!(verdict.sentence == "Everything is all right.", flaws.is_empty());
         let is_calm = verdict.meaning.to_lowercase().contains("users notice nothing");
+        let is_calm = is_calm || verdict.meaning.starts_with("Every key can be read and written");
+        prop_assert_eq!(verdict.claims.is_served, is_calm, "{:?}", verdict);
         prop_assert!(!is_calm || facts.partitions.unserved == 0, "{:?}", verdict);
     }
 }

@@ -1,4 +1,4 @@
-//! P56 (all right): reads the verdict as an operator would, and tries each of its claims.
+//! P56 (all right): checks each of the verdict's claims against the true state of the world.
 
 use super::outages::Kind;
 use super::scene::{Finding, Scene};
@@ -63,12 +63,11 @@ impl Truth {
     pub(super) fn look(&mut self, scene: Scene<'_>, status: Option<&Status>) -> Finding {
         let Truth { overpromised: before, calm_since, harmless_since } = std::mem::take(self);
         let Some(status) = status else { return Ok(()) };
-        let (text, now) = (status.text(), scene.now());
+        let (text, claims, now) = (status.text(), status.verdict.claims, scene.now());
         let refute = |what: String| Err(format!("{what}, but status says: {text}"));
         let waits = scene.configurations().filter_map(|(it, _)| Some((now - scene.writers.waits_since(it)?, it)));
         let (waited, partition) = waits.max().unwrap_or_default();
-        let is_calm = text.contains("notice nothing") || text.contains("Every key can be read and written");
-        self.calm_since = calm_since.or(Some(now)).filter(|_| is_calm);
+        self.calm_since = calm_since.or(Some(now)).filter(|_| claims.is_served);
         self.harmless_since = harmless_since.or(Some(now)).filter(|_| status.verdict.level != Level::Bad);
         let lasts = |since: Option<Micros>| since.is_some_and(|since| now > since + RELAPSE_MAX);
         let leading = now.saturating_sub(scene.outages.elected_at);
@@ -81,6 +80,10 @@ impl Truth {
         if status.verdict.level == Level::Bad && is_long_calm {
             return refute("all nodes have worked for long".into());
         }
+        let is_needed = |node: NodeId| scene.configurations().any(|(_, it)| it.names(node));
+        if claims.is_rebuilding && !status.facts.nodes.iter().any(|node| !node.alive && is_needed(node.id)) {
+            return refute("no dead node has a replica".into());
+        }
         let lines = || status.alarms.iter().chain([&text]);
         if let Some(id) =
             missing_member(scene).filter(|id| !lines().any(|it| it.contains(&format!("viewleader{id}:1"))))
@@ -88,10 +91,10 @@ impl Truth {
             return refute(format!("viewleader {id} is down"));
         }
         let working_members = scene.load.viewleaders - usize::from(missing_member(scene).is_some());
-        if promised(&text, "viewleader") >= working_members - scene.load.viewleaders / 2 {
+        if claims.spare_viewleaders >= working_members - scene.load.viewleaders / 2 {
             return refute(format!("only {working_members} viewleaders work"));
         }
-        let failures = promised(&text, "storage node").max(usize::from(text.contains("Another node could fail")));
+        let failures = claims.spare_nodes;
         let fragile = scene.configurations().filter(|(partition, it)| failures > bears(scene, *partition, it));
         let since = |partition| before.filter(|it| it.0 == partition).map_or(now, |it| it.1);
         self.overpromised = fragile.map(|(partition, _)| (partition, since(partition))).min_by_key(|it| it.1);
@@ -102,13 +105,6 @@ impl Truth {
             _ => Ok(()),
         }
     }
-}
-
-/// How many servers of this kind may fail, according to the text.
-fn promised(text: &str, kind: &str) -> usize {
-    let is_promised =
-        |count: &str| text.contains(&format!("ny {count} {kind}")) && text.contains("may fail without harm");
-    ["one", "2"].into_iter().position(is_promised).map_or(0, |place| place + 1)
 }
 
 /// How many nodes may fail, whichever they are, so that a majority can commit without a snapshot.

@@ -59,8 +59,7 @@ impl Zones {
         {
             return Err(format!("{partition} needs one zone although the zones suffice, but everything is all right"));
         }
-        let is_promised =
-            verdict::may_fail(&status.facts) == MayFail::Zone || status.verdict.afterwards.contains("one zone may");
+        let is_promised = verdict::may_fail(&status.facts) == MayFail::Zone || status.verdict.claims.has_spare_zone;
         let is_slow =
             |node: NodeId| scene.machine(node).is_some_and(|at| scene.outages.kind(at) == Some(Kind::NarrowLink));
         let fragile = scene.configurations().find(|(partition, it)| {
