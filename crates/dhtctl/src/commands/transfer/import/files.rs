@@ -76,6 +76,8 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     use restore::key_lines::KeyLine;
+    use serde_json::value::RawValue;
+    use std::collections::BTreeMap;
     use std::io::Write;
 
     /// The keys, and all remarks.
@@ -170,6 +172,7 @@ mod tests {
             (b"| key | value |\n|---|---|\n| a | `1` |\n", "line 3: a cell has Markdown"),
             (b"key,value,ttl_ms\na,1,60.000\n", "line 2: the TTL"),
             (br#"{"key":"a","value":"1","ttl_ms":1.5}"#, "ttl_ms"),
+            (br#"{"key":"a","flags":0,"value":"MQ==",}"#, "line 1: trailing comma at column 37"),
             (br#"{"name":"a","value":"1"}"#, "missing field `key`"),
             (br#"{"key":"a","valeu":"1"}"#, "line 1: it has no value"),
             (br#"{"key":"a","value":"1","ttl":0}"#, "line 1: the TTL"),
@@ -223,6 +226,87 @@ mod tests {
             let lifetimes = Vec::from_iter(lines.iter().map(|line| line.lifetime));
             assert_eq!(lifetimes, expected.map(|ms| ms.map(types::Lifetime::Milliseconds)));
             assert!(remarks.matches("warning").count() == 1 && remarks.contains("`owner`"), "{remarks}");
+        }
+    }
+
+    /// The ways in which `jq` prints entries: `-c '.[]'`, `'.[]'`, `-c .`, and the last two with sorted fields.
+    fn as_jq_prints(entries: &[&str]) -> [String; 5] {
+        let sorted = entries.iter().map(|entry| {
+            let fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(entry).unwrap();
+            serde_json::to_string(&fields).unwrap()
+        });
+        let (lines, sorted) = (entries.join("\n"), Vec::from_iter(sorted));
+        let indented = lines.replace("{\"", "{\n  \"");
+        [lines, indented, format!("[{}]", entries.join(",")), sorted.join("\n"), format!("[{}]", sorted.join(","))]
+    }
+
+    #[test]
+    fn entries_of_other_stores_are_decoded_in_every_container() {
+        for entry in [
+            r#"{"key":"port","flags":0,"value":"NTQzMg=="}"#,
+            r#"{"key":"port","flags":1.8446744073709552e+19,"value":"NTQzMg=="}"#,
+            r#"{"LockIndex":0,"Key":"port","Flags":0,"Value":"NTQzMg==","CreateIndex":7,"ModifyIndex":7}"#,
+            r#"{"Key":"port","Value":"NTQzMg==","ModifyIndex":7}"#,
+            r#"{"key":"cG9ydA==","create_revision":2,"mod_revision":2,"version":1,"value":"NTQzMg=="}"#,
+            r#"{"key":"cG9ydA==","create_revision":"2","version":"1","value":"NTQzMg==","lease":"0"}"#,
+            r#"{"key":"cG9ydA==","modRevision":"2","value":"NTQzMg==","lease":null}"#,
+        ] {
+            let leased = r#"{"key":"bWU=","mod_revision":3,"value":"MQ==","lease":7.587883e+18}"#;
+            for text in as_jq_prints(&[entry, r#"{"key":"port","value":"5432"}"#, leased, entry]) {
+                let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+                assert_eq!(lines, vec![line("port", "5432"); 3], "{text}");
+                assert!(!remarks.contains("warning"), "{text}: {remarks}");
+            }
+        }
+        let empty = [r#"{"key":"YQ==","mod_revision":2}"#, r#"{"Key":"a","Flags":0,"Value":null}"#];
+        for text in as_jq_prints(&empty) {
+            let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+            assert!(lines == vec![line("a", ""); 2] && remarks.contains("--keys-only"), "{text}: {remarks}");
+        }
+    }
+
+    #[test]
+    fn a_marked_entry_that_is_not_encoded_is_refused() {
+        for (entry, expected) in [
+            (r#"{"key":"host","flags":0,"value":"db.internal"}"#, "`flags` like an entry of Consul, but its value"),
+            (r#"{"key":"app/x","mod_revision":2,"value":"MQ=="}"#, "`mod_revision` like an entry of etcd, but its key"),
+            (r#"{"key":"YQ==","mod_revision":2,"value":[1]}"#, "its value is not base64"),
+            (r#"{"key":"a","flags":0}"#, "it has no value"),
+        ] {
+            for text in as_jq_prints(&[entry]) {
+                let error = keys_from(text.as_bytes(), 1).unwrap_err();
+                assert!(error.contains(expected), "{text}: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_fields_cause_a_warning_and_never_change_the_format() {
+        for entry in [
+            r#"{"key":"port","value":"5432","ttl":60,"flags":["beta"]}"#,
+            r#"{"key":"port","value":"5432","ttl":60,"flags":null,"version":3,"revision":4}"#,
+            r#"{"key":"port","value":5432,"ttl":60,"flags":0}"#,
+            r#"{"key":"port","value":"NTQzMg==","ttl":60,"flags":0,"owner":"ann"}"#,
+            r#"{"key":"cG9ydA==","value":"NTQzMg==","ttl_ms":60000,"mod_revision":2,"owner":"ann"}"#,
+        ] {
+            for text in as_jq_prints(&[entry]) {
+                let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+                assert_eq!(
+                    lines,
+                    [KeyLine::new("port".into(), Some("5432".into()), Some(60_000), 0).unwrap()],
+                    "{text}"
+                );
+                assert!(remarks.contains("warning: fields other than"), "{text}: {remarks}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_mark_without_a_number_is_named_if_the_value_may_be_encoded() {
+        for (value, is_named) in [("NTQzMg==", true), ("db.internal", false)] {
+            let text = format!(r#"{{"key":"a","flags":null,"value":"{value}"}}"#);
+            let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+            assert_eq!((lines, remarks.contains("`flags` is not a number")), (vec![line("a", value)], is_named));
         }
     }
 
