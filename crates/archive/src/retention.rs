@@ -42,14 +42,22 @@ impl Retention {
     ///
     /// The newest point that is older than `--keep` stays, because it shows the keys as they were that long ago.
     pub(crate) fn expired(self, moments: &[Moment]) -> &[Moment] {
-        let Some(last) = moments.last() else { return &[] };
-        let old_count = moments.iter().take_while(|moment| age_ms(**moment, *last) >= self.keep_ms).count();
+        moments.last().map_or(&[], |last| self.expired_at(moments, *last))
+    }
+
+    fn expired_at(self, moments: &[Moment], now: Moment) -> &[Moment] {
+        let old_count = moments.iter().take_while(|moment| age_ms(**moment, now) >= self.keep_ms).count();
         &moments[..old_count.saturating_sub(1)]
     }
 
     /// The stamp of the oldest point that is kept, or 0 if no point has expired.
     pub(crate) fn horizon(self, moments: &[Moment]) -> u64 {
-        match self.expired(moments).len() {
+        moments.last().map_or(0, |last| self.horizon_at(moments, *last))
+    }
+
+    /// As [`Retention::horizon`], but the time since the last point counts, too.
+    pub(crate) fn horizon_at(self, moments: &[Moment], now: Moment) -> u64 {
+        match self.expired_at(moments, now).len() {
             0 => 0,
             count => moments[count].stamp,
         }

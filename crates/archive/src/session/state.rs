@@ -104,6 +104,8 @@ pub(super) struct State {
     /// The horizon and the retention that the next pack will state.
     pub(super) horizon: u64,
     pub(super) retention: Retention,
+    /// This session began with a shorter `--keep` than the archive had.
+    pub(super) has_shortened_keep: bool,
     /// Another chain has got points lately. It may be a clone's.
     pub(super) is_shared: bool,
 }
@@ -196,6 +198,7 @@ impl<'a> Session<'a> {
             written_point: None,
             horizon: catalog.horizon(),
             retention,
+            has_shortened_keep: false,
             is_shared: false,
             lineage: lineage.clone(),
         };

@@ -59,6 +59,7 @@ impl Session<'_> {
         if chosen.keep_ms >= before.keep_ms {
             return;
         }
+        self.change(|state| state.has_shortened_keep = true);
         let change =
             format!("--keep {} is shorter than the {} so far", format_duration(keep), format_duration(before.keep()));
         match chosen.expired(&self.context.reader.moments()) {
@@ -100,8 +101,26 @@ impl Session<'_> {
             return self.make_room().await;
         }
         Upkeep::plan(reader, self.context.store).await?.tidy(retention.keep_ms).await?;
-        if !reader.catalog().has_reserve {
+        self.ensure_reserve().await;
+        Ok(())
+    }
+
+    pub(super) async fn ensure_reserve(&self) {
+        if self.context.does_upkeep && !self.context.reader.catalog().has_reserve {
             self.write_reserve().await;
+        }
+    }
+
+    /// Ages count up to the last point, and a full target gets no new one. So the points that are within a shortened `--keep` would
+    /// never expire. They do as time passes, if that makes room.
+    async fn age_without_new_points(&self) -> Result<(), Error> {
+        let Context { reader, store, .. } = self.context;
+        if !self.state().has_shortened_keep || self.state().is_shared {
+            return Ok(());
+        }
+        let horizon = self.state().retention.horizon_at(&reader.moments(), self.moment_at(Instant::now()));
+        if horizon > self.state().horizon && Upkeep::plan_for(reader, store, horizon).await?.can_make_room() {
+            self.change(|state| state.horizon = horizon);
         }
         Ok(())
     }
@@ -109,6 +128,9 @@ impl Session<'_> {
     /// Runs instead of the normal upkeep while writes fail, because the target may be full.
     async fn make_room(&self) -> Result<(), Error> {
         let Context { reader, store, .. } = self.context;
+        if self.state().horizon <= reader.catalog().horizon() {
+            self.age_without_new_points().await?;
+        }
         let has_new_horizon = self.state().horizon > reader.catalog().horizon();
         if !has_new_horizon && !Upkeep::plan(reader, store).await?.can_make_room() {
             return Ok(());

@@ -17,6 +17,9 @@ use tokio::time::{Instant, sleep};
 /// A wall clock that jumps and returns within this time goes unnoticed.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
+/// P44 (history is kept): an archive of this size gets its reserve at once, because the target may be full before the first upkeep.
+const RESERVE_FROM_BYTES: u64 = 256 << 10;
+
 fn interrupted(why: &str) -> Result<(), Error> {
     Err(Error::Interrupted(why.to_owned()))
 }
@@ -60,6 +63,8 @@ impl Session<'_> {
         let reader = self.context.reader;
         let half_pack_bytes = reader.target().pack_bytes() / 2;
         let mut previous = reader.catalog().heads();
+        // `None` once this session has seen to the reserve.
+        let mut archive_bytes = Some(reader.catalog().bytes());
         loop {
             self.until(|recording| recording.has_points() || recording.waiting_bytes() >= half_pack_bytes).await;
             let newest_point = self.newest_waiting_point();
@@ -76,6 +81,11 @@ impl Session<'_> {
             let follows = std::mem::replace(&mut previous, vec![(stamp, name.clone())]);
             let label = Label { follows, ..self.label(stamp) };
             let pack = reader.target().encode(&label, blocks);
+            archive_bytes = archive_bytes.map(|bytes| bytes + pack.len() as u64);
+            if archive_bytes.take_if(|bytes| *bytes >= RESERVE_FROM_BYTES).is_some() {
+                let _alone = self.writing.lock().await;
+                self.ensure_reserve().await;
+            }
             loop {
                 let outcome = self.write_pack(&name, &pack).await;
                 let is_written = self.note_outcome(Activity::Writing, outcome)?;
