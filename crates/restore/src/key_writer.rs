@@ -2,6 +2,7 @@
 //!
 //! Lines are written in *rounds*: one is under way while the next one fills.
 
+use crate::claim::Claim;
 use crate::error::Error;
 use crate::key_lines::KeyLine;
 use bytes::Bytes;
@@ -27,20 +28,30 @@ const BATCHES_AT_ONCE: usize = 32;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Existing {
     Overwrite,
+    /// As `Overwrite`, for a line whose version is the one that its key has now.
+    ///
+    /// P70 (one restore at a time): the write expects that version, so it can't undo a later restore if it arrives late. If the key
+    /// has changed, the writer confirms its claim, and then writes without a condition.
+    Replace,
     Keep,
     /// The writer fails.
     Refuse,
 }
 
 impl Existing {
-    fn condition(self) -> Condition {
-        if self == Existing::Overwrite { Condition::None } else { Condition::Absent }
+    fn condition(self, line: &KeyLine) -> Condition {
+        match self {
+            Existing::Overwrite => Condition::None,
+            Existing::Replace => line.version.map_or(Condition::Absent, Condition::Version),
+            Existing::Keep | Existing::Refuse => Condition::Absent,
+        }
     }
 }
 
 /// Writes different keys in any order. The lines of one key are written in the order in which they come.
 pub struct KeyWriter {
     store: Store,
+    claim: Claim,
     existing: Existing,
     filling: Round,
     /// The round that is under way. There is at most one.
@@ -66,7 +77,12 @@ struct Round {
 
 impl KeyWriter {
     pub fn new(store: Store, existing: Existing) -> KeyWriter {
-        KeyWriter { store, existing, filling: Round::default(), running: JoinSet::new(), done: Done::default() }
+        KeyWriter::with_claim(store.clone(), Claim::none(store), existing)
+    }
+
+    /// It sends no write after the claim is lost.
+    pub(crate) fn with_claim(store: Store, claim: Claim, existing: Existing) -> KeyWriter {
+        KeyWriter { store, claim, existing, filling: Round::default(), running: JoinSet::new(), done: Done::default() }
     }
 
     /// How many lines are written, at least.
@@ -139,15 +155,15 @@ impl KeyWriter {
         }
         if self.filling.lines > 0 {
             let round = std::mem::take(&mut self.filling);
-            self.running.spawn(round.write(self.store.clone(), self.existing));
+            self.running.spawn(round.write(self.store.clone(), self.claim.clone(), self.existing));
         }
         Ok(())
     }
 }
 
 impl Round {
-    async fn write(self, store: Store, existing: Existing) -> Result<Done, Error> {
-        let writes = self.partitions.into_values().map(|lines| write_in_order(&store, lines, existing));
+    async fn write(self, store: Store, claim: Claim, existing: Existing) -> Result<Done, Error> {
+        let writes = self.partitions.into_values().map(|lines| write_in_order(&store, &claim, lines, existing));
         let replaced: Vec<u64> = stream::iter(writes).buffer_unordered(BATCHES_AT_ONCE).try_collect().await?;
         Ok(Done { lines: self.lines, replaced: replaced.iter().sum(), last: self.last })
     }
@@ -158,7 +174,7 @@ fn bytes_of(line: &KeyLine) -> usize {
 }
 
 /// The lines belong to one partition. Returns how many have replaced a value.
-async fn write_in_order(store: &Store, lines: Vec<KeyLine>, existing: Existing) -> Result<u64, Error> {
+async fn write_in_order(store: &Store, claim: &Claim, lines: Vec<KeyLine>, existing: Existing) -> Result<u64, Error> {
     let mut rest = &lines[..];
     let mut replaced = 0;
     while !rest.is_empty() {
@@ -167,13 +183,13 @@ async fn write_in_order(store: &Store, lines: Vec<KeyLine>, existing: Existing) 
         let (batch, later) = rest.split_at(steps.len().max(1));
         rest = later;
         if !steps.is_empty()
-            && let Some(count) = write_batch(store, steps, existing).await?
+            && let Some(count) = write_batch(store, claim, transaction_of(batch, steps, existing), existing).await?
         {
             replaced += count;
             continue;
         }
         for line in batch {
-            let has_replaced = write(store, line.clone(), existing).await?;
+            let has_replaced = write(store, claim, line.clone(), existing).await?;
             replaced += u64::from(has_replaced);
         }
     }
@@ -206,11 +222,11 @@ fn next_batch(lines: &[KeyLine]) -> Vec<TransactionOperation> {
     steps
 }
 
-fn transaction_of(writes: Vec<TransactionOperation>, existing: Existing) -> Transaction {
+fn transaction_of(lines: &[KeyLine], writes: Vec<TransactionOperation>, existing: Existing) -> Transaction {
     let mut transaction = Transaction::default();
-    for step in &writes {
+    for (line, step) in lines.iter().zip(&writes) {
         if existing != Existing::Overwrite {
-            transaction.conditions.push((step.key().clone(), existing.condition()));
+            transaction.conditions.push((step.key().clone(), existing.condition(line)));
         } else if matches!(step, TransactionOperation::Edit { .. }) {
             // Unlike a put, an edit doesn't tell whether its key existed.
             transaction.then.push(TransactionOperation::Inspect { key: step.key().clone(), value: Excerpt::Nothing });
@@ -224,17 +240,22 @@ fn transaction_of(writes: Vec<TransactionOperation>, existing: Existing) -> Tran
 /// either succeeds or shows which key is to blame.
 async fn write_batch(
     store: &Store,
-    writes: Vec<TransactionOperation>,
+    claim: &Claim,
+    mut transaction: Transaction,
     existing: Existing,
 ) -> Result<Option<u64>, Error> {
-    let transaction = transaction_of(writes, existing);
     let existed = |result: &&OperationResult| {
         matches!(result, OperationResult::Put { replaced: true, .. } | OperationResult::Inspected { .. })
     };
     let mut may_be_written = false;
     loop {
+        claim.check()?;
         match store.transact(transaction.clone()).await {
             Ok(outcome) if outcome.succeeded => return Ok(Some(outcome.results.iter().filter(existed).count() as u64)),
+            Ok(_) | Err(client::Error::Unknown { .. }) if existing == Existing::Replace => {
+                claim.confirm().await?;
+                transaction.conditions.clear();
+            }
             Ok(_) if !may_be_written => return Ok(None),
             // Either the earlier attempt has written all keys, or another client has written some.
             Ok(_) => {
@@ -257,7 +278,8 @@ async fn write_batch(
 }
 
 /// Returns whether it has replaced a value.
-async fn write(store: &Store, line: KeyLine, existing: Existing) -> Result<bool, Error> {
+async fn write(store: &Store, claim: &Claim, line: KeyLine, existing: Existing) -> Result<bool, Error> {
+    let condition = existing.condition(&line);
     let KeyLine { key, value, lifetime, .. } = line;
     let value = value.ok_or_else(|| Failure::bug("a line without a value can't be written"))?;
     let ttl = match lifetime {
@@ -265,7 +287,7 @@ async fn write(store: &Store, line: KeyLine, existing: Existing) -> Result<bool,
         _ => None,
     };
     let capped_ttl = ttl.map(|ttl| ttl.min(TTL_MAX));
-    let Some((version, replaced)) = put(store, &key, value, capped_ttl, existing).await? else {
+    let Some((version, replaced)) = put(store, claim, &key, value, capped_ttl, condition, existing).await? else {
         return Ok(false);
     };
     if let Some(ttl) = ttl
@@ -296,21 +318,29 @@ async fn prolong(store: &Store, key: Bytes, version: Seq, ttl: Duration) -> Resu
 /// Returns the key's version and whether it had a value, unless an existing key was kept.
 async fn put(
     store: &Store,
+    claim: &Claim,
     key: &Bytes,
     value: Bytes,
     ttl: Option<Duration>,
+    mut condition: Condition,
     existing: Existing,
 ) -> Result<Option<(Seq, bool)>, Error> {
     // To write the same value once more is harmless, so an unknown outcome is no reason to stop.
     let mut may_be_written = false;
     loop {
+        claim.check()?;
         let key = key.clone();
-        let condition = existing.condition();
         let outcome = match ttl {
-            Some(ttl) => store.put_with_ttl(key, value.clone(), ttl, condition).await,
-            None => store.put(key, value.clone(), condition).await,
+            Some(ttl) => store.put_with_ttl(key, value.clone(), ttl, condition.clone()).await,
+            None => store.put(key, value.clone(), condition.clone()).await,
         };
         match outcome {
+            Ok(PutOutcome::ConditionFailed(_)) | Err(client::Error::Unknown { .. })
+                if existing == Existing::Replace =>
+            {
+                claim.confirm().await?;
+                condition = Condition::None;
+            }
             Err(client::Error::Unknown { .. }) => may_be_written = true,
             Err(error) => return Err(error.into()),
             Ok(PutOutcome::ConditionFailed(_)) if !may_be_written && existing == Existing::Keep => return Ok(None),

@@ -6,10 +6,12 @@
 //!
 //! Each restore first reads and verifies all that it needs, and only then changes a key. If it fails after that, its error is
 //! [`Error::Unfinished`], and the same restore of the same point finishes the work. P45 (a restore can be finished) has the rules.
+//! While it writes, another restore of the same keys is refused: P70 (one restore at a time).
 //!
 //! Backups, exports and imports use the formats of this crate, too: [`key_lines`], [`manifest`] and [`Setup`].
 
 mod changes;
+mod claim;
 mod error;
 mod files;
 mod journal;

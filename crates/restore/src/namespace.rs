@@ -1,6 +1,7 @@
 //! Brings an etcd namespace back into a running cluster, in place or under another name. It shows what would change, and asks first.
 
 use crate::changes::Changes;
+use crate::claim::Claim;
 use crate::error::Error;
 use crate::operator::Plan;
 use crate::source::Restore;
@@ -53,12 +54,15 @@ impl Restore<'_> {
         self.operator.confirm(&Plan { heading, changes: &changes, remark })?;
 
         let keys = contents.keys().count();
-        let outcome = if is_rewound {
-            namespaces.rewind(name, &contents, recipient).await
-        } else {
-            namespaces.fill(target, contents, settings, recipient).await
+        // A namespace changes in one step. So no mix can arise, even if the claim is lost.
+        let write = async |_: &Claim| {
+            Ok(if is_rewound {
+                namespaces.rewind(name, &contents, recipient).await
+            } else {
+                namespaces.fill(target, contents, settings, recipient).await
+            })
         };
-        let outcome = outcome.map_err(Error::from);
+        let outcome = self.with_claim(&target.prefix(), write).await?.map_err(Error::from);
         self.audit(&format!("namespace {name} as {target}"), outcome.as_ref().err()).await;
         let summary = outcome.map_err(|cause| match cause {
             Error::Namespace(etcd_front::Error::Store(_)) => self.unfinished(cause, format!("the namespace {target}")),

@@ -11,6 +11,7 @@
 //!
 //! Versions and lease IDs need not grow, but must not repeat. They begin after that number, too: P34 (versions after a restore).
 
+use crate::claim::Claim;
 use crate::error::Error;
 use crate::files::PARTITIONS_AT_ONCE;
 use crate::journal::Journal;
@@ -66,17 +67,17 @@ impl Restore<'_> {
         // Reading the backup may take long. So the restore checks that the cluster is unused both before and after it.
         self.open_journal().await?;
         let keys = self.source.fetch(Bytes::new(), self.operator).await?;
-        let journal = self.open_journal().await?;
-        if journal.is_continued {
-            self.operator.note("continuing an unfinished restore; keys that exist stay as they are");
-        } else {
-            let now_ms = self.store.wall_clock_ms();
-            let last_retired = retired_tokens(self.source.tokens_issued(), now_ms);
-            self.store.retire_tokens(last_retired).await?;
-            let offset = version_offset(self.source.version_max(), now_ms);
-            self.begin_versions_after(offset).await?;
-        }
-        let outcome = self.write_everything(&keys, &journal, keys_only).await;
+        let write = async |claim: &Claim| {
+            let journal = self.begin(claim).await?;
+            let outcome = self.write_tenants_and_keys(&keys, &journal, claim).await;
+            Ok((journal, outcome))
+        };
+        // The claim ends before the users are restored, because they may keep this command from releasing it.
+        let (journal, outcome) = self.with_claim("", write).await?;
+        let outcome = match outcome {
+            Ok(restored) if !keys_only => self.write_settings_and_users(restored).await,
+            outcome => outcome,
+        };
         journal.close(outcome.is_ok()).await;
         let restored = outcome.map_err(|cause| self.unfinished(cause, "the backup".to_owned()))?;
         if self.source.setup.as_ref().is_some_and(|setup| setup.has_credentials()) {
@@ -110,6 +111,22 @@ impl Restore<'_> {
         }
         counted.namespaces.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(counted)
+    }
+
+    async fn begin(&self, claim: &Claim) -> Result<Journal<'_>, Error> {
+        let journal = self.open_journal().await?;
+        if journal.is_continued {
+            self.operator.note("continuing an unfinished restore; keys that exist stay as they are");
+        } else {
+            let now_ms = self.store.wall_clock_ms();
+            let last_retired = retired_tokens(self.source.tokens_issued(), now_ms);
+            self.store.retire_tokens(last_retired).await?;
+            let offset = version_offset(self.source.version_max(), now_ms);
+            claim.check()?;
+            self.begin_versions_after(offset).await?;
+        }
+        claim.confirm().await?;
+        Ok(journal)
     }
 
     async fn open_journal(&self) -> Result<Journal<'_>, Error> {
@@ -167,20 +184,27 @@ impl Restore<'_> {
         }
     }
 
-    async fn write_everything(
+    async fn write_tenants_and_keys(
         &self,
         keys: &Keys<'_>,
         journal: &Journal<'_>,
-        keys_only: bool,
+        claim: &Claim,
     ) -> Result<RestoredCluster, Error> {
-        let setup = self.source.setup.as_ref();
-        if let Some(setup) = setup {
+        if let Some(setup) = &self.source.setup {
             setup.restore_tenants(&self.store, self.operator).await?;
         }
-        let mut restored = journal.during(self.write_keys(keys, journal)).await?;
-        if let Some(setup) = setup
-            && !keys_only
-        {
+        claim.check()?;
+        let restored = journal.during(self.write_keys(keys, journal, claim)).await?;
+        if claim.has_lock() {
+            claim.confirm().await?;
+        } else {
+            claim.refuse_rivals("").await?;
+        }
+        Ok(restored)
+    }
+
+    async fn write_settings_and_users(&self, mut restored: RestoredCluster) -> Result<RestoredCluster, Error> {
+        if let Some(setup) = &self.source.setup {
             setup.restore_settings(&self.store, self.operator).await?;
             // Users come last, because they may lock this command out.
             let added = setup.restore_users(&self.store, self.operator).await?;
@@ -190,10 +214,15 @@ impl Restore<'_> {
         Ok(restored)
     }
 
-    async fn write_keys(&self, keys: &Keys<'_>, journal: &Journal<'_>) -> Result<RestoredCluster, Error> {
+    async fn write_keys(
+        &self,
+        keys: &Keys<'_>,
+        journal: &Journal<'_>,
+        claim: &Claim,
+    ) -> Result<RestoredCluster, Error> {
         let meter = self.operator.begin(Stage::Writing);
         let mut partitions = futures::stream::iter(0..self.source.partitions())
-            .map(|index| self.write_partition(keys, index, journal, &meter))
+            .map(|index| self.write_partition(keys, index, journal, claim, &meter))
             .buffer_unordered(PARTITIONS_AT_ONCE);
         let mut restored = RestoredCluster::default();
         let mut heads = Vec::new();
@@ -207,6 +236,7 @@ impl Restore<'_> {
         heads.sort();
         for (name, head) in heads {
             restored.namespaces.extend(Summary::of_stored(&name, head.clone()));
+            claim.check()?;
             match namespaces.restore(&name, head.clone()).await {
                 // An earlier run has restored this namespace.
                 Err(etcd_front::Error::Exists(_)) if namespaces.stems_from(&name, head).await? => {}
@@ -225,12 +255,13 @@ impl Restore<'_> {
         keys: &Keys<'_>,
         index: usize,
         journal: &Journal<'_>,
+        claim: &Claim,
         meter: &Meter,
     ) -> Result<RestoredPartition, Error> {
         // If an earlier run has written the partition, its keys may have been deleted on purpose since then.
         let is_done = journal.is_done(index);
         let existing = if journal.is_continued { Existing::Keep } else { Existing::Refuse };
-        let mut writer = KeyWriter::new(self.store.clone(), existing);
+        let mut writer = KeyWriter::with_claim(self.store.clone(), claim.clone(), existing);
         let mut restored = RestoredPartition::default();
         // Whether each namespace has a head in the cluster.
         let mut has_head: BTreeMap<Name, bool> = BTreeMap::new();

@@ -1,22 +1,24 @@
 //! A real cluster, through the client library.
 
-use crate::{Batch, Host, Items, Lock, Nodes, Settings, Store, Viewleaders};
+use crate::{Batch, Host, Items, Lock, Nodes, RestoreLock, Settings, Store, Viewleaders};
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::{
     Client, Configure, Coordination, Cursor, DeleteOutcome, Denial, Error, Found, GroupSize, Lineage, LockRequest,
     Operation, Order,
 };
+use client::{HeldLock, Lease, LockStatus};
 use client::{PutOutcome, Reporter, ScanItem, ScanOptions, Transacted, Watch, WatchEvent, WatchFrom, WatchTarget};
 use futures::{FutureExt, StreamExt, stream};
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 use types::access::Users;
 use types::health::Task;
 use types::{ClusterId, Condition, Epoch, ErrorCode, FencingToken, PartitionCount, PartitionId, Seq, Transaction};
+use wire::restore_locks;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -150,6 +152,31 @@ impl Connected {
     }
 }
 
+struct LeasedLock {
+    coordination: Coordination,
+    lease: Lease,
+    held: HeldLock,
+}
+
+#[async_trait]
+impl RestoreLock for LeasedLock {
+    fn name(&self) -> &str {
+        &self.held.name
+    }
+
+    fn token(&self) -> FencingToken {
+        self.held.token
+    }
+
+    fn is_held(&self) -> bool {
+        self.lease.is_held()
+    }
+
+    async fn release(&self) -> Result<(), Error> {
+        self.coordination.revoke(self.lease.id()).await.map(drop)
+    }
+}
+
 #[async_trait]
 impl Viewleaders for Connected {
     async fn lineage(&self) -> Result<Lineage, Error> {
@@ -168,6 +195,23 @@ impl Viewleaders for Connected {
             .lock(name, &lease, LockRequest { client, ends_with_lease: true, value: "".into(), wait: None })
             .await?;
         Ok(async move { lease.lost().await }.boxed())
+    }
+
+    async fn lock_for_restore(&self, prefix: &str, value: Bytes, ttl: Duration) -> Result<Arc<dyn RestoreLock>, Error> {
+        let coordination = self.coordination().await?.clone();
+        let lease = coordination.grant(ttl).await?;
+        let name = restore_locks::name(lease.id().0, prefix);
+        let client = format!("restore-{}", lease.id());
+        // The name is free. With no time to wait, the client would withdraw its request at once, and that needs the permission `lock`.
+        let request = LockRequest { client, ends_with_lease: true, value, wait: Some(self.client.timeout()) };
+        let held = coordination.lock(&name, &lease, request).await?;
+        Ok(Arc::new(LeasedLock { coordination, lease, held }))
+    }
+
+    async fn restore_locks(&self) -> Result<Vec<LockStatus>, Error> {
+        let mut locks = self.coordination().await?.locks().await?;
+        locks.retain(|lock| restore_locks::prefix_of(&lock.name).is_some());
+        Ok(locks)
     }
 
     async fn retire_tokens(&self, through: FencingToken) -> Result<FencingToken, Error> {

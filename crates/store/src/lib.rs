@@ -12,7 +12,7 @@ mod connected;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::{Configure, Cursor, DeleteOutcome, Denial, Error, Found, Lineage, PutOutcome};
+use client::{Configure, Cursor, DeleteOutcome, Denial, Error, Found, Lineage, LockStatus, PutOutcome};
 use client::{ScanItem, ScanOptions, Transacted, WatchEvent};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -26,7 +26,7 @@ use types::access::Users;
 use types::health::Task;
 use types::{ClusterId, Condition, FencingToken, PartitionCount, PartitionId, Seq, Transaction};
 
-pub use wire::Backoff;
+pub use wire::{Backoff, restore_locks};
 
 /// One program's connection to a cluster. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -58,6 +58,19 @@ pub type Batch = (PartitionId, Vec<WatchEvent>, Option<Seq>);
 
 /// Resolves when the lock is lost. Dropping it releases the lock.
 pub type Lock = BoxFuture<'static, ()>;
+
+/// P70 (one restore at a time): the lock of one restore. Its lease is renewed until the lock is released or dropped.
+#[async_trait]
+pub trait RestoreLock: Send + Sync {
+    fn name(&self) -> &str;
+
+    fn token(&self) -> FencingToken;
+
+    /// Whether its lease is still valid, by this machine's steady clock.
+    fn is_held(&self) -> bool;
+
+    async fn release(&self) -> Result<(), Error>;
+}
 
 /// What an operator sets with `dhtctl cluster set`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -121,6 +134,12 @@ pub trait Viewleaders {
 
     /// Waits for the lock, under a lease of its own that is renewed meanwhile.
     async fn lock(&self, name: &str, ttl: Duration) -> Result<Lock, Error>;
+
+    /// Takes a [new lock](wire::restore_locks::name) for the keys with this prefix. It never waits, whatever other restores hold.
+    async fn lock_for_restore(&self, prefix: &str, value: Bytes, ttl: Duration) -> Result<Arc<dyn RestoreLock>, Error>;
+
+    /// The locks of restores. The list has at least those that overlap a lock of the caller.
+    async fn restore_locks(&self) -> Result<Vec<LockStatus>, Error>;
 
     async fn retire_tokens(&self, through: FencingToken) -> Result<FencingToken, Error>;
 

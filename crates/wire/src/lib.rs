@@ -16,6 +16,7 @@
 //! - [`health`]: what programs report about themselves
 //! - [`credentials`]: how a process gets its certificate, and keeps it valid
 //! - [`calls`]: who may make which call
+//! - [`restore_locks`]: the locks with which restores claim their keys
 //! - [`users`] and [`sender`]: users, and how requests show whose they are
 //!
 //! Servers and clients use the generated types only where messages arrive and leave. Conversion from a message checks
@@ -38,6 +39,7 @@ mod names;
 pub mod operations;
 pub mod pinger;
 pub mod requests;
+pub mod restore_locks;
 pub mod routes;
 pub mod sender;
 pub mod timing;

@@ -71,7 +71,8 @@ impl Tally {
         for (promise, seeds) in &self.violations {
             println!("{seeds:>9} seeds violated {promise}");
         }
-        let lacks_moment = self.seeds >= SEEDS_FOR_ALL_MOMENTS && self.moments.len() < subject.moments().len();
+        let lacks_moment = self.seeds >= SEEDS_FOR_ALL_MOMENTS
+            && subject.moments().iter().any(|moment| !self.moments.contains_key(moment));
         if lacks_moment {
             println!("one of these moments never came, so the run has shown less than it should");
         }

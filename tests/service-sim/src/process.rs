@@ -10,6 +10,8 @@ pub(crate) struct Machine {
     pub(crate) is_cut_off: bool,
     /// How far its wall clock is ahead.
     pub(crate) clock_error_ms: i64,
+    /// The requests that are under way wait, and no restore renews its lease. So it is for a process that is stopped or killed.
+    pub(crate) holds_back_requests: bool,
     is_paused: bool,
     /// Of the processes that wait for the end of the pause. One may be ending while the next has begun.
     wakers: Vec<Waker>,

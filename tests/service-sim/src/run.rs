@@ -13,6 +13,9 @@ const STORY_MAX: Duration = Duration::from_secs(12 * 3600);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Subject {
     Backup,
+    /// Only the short stories with which each seed of the backup ends.
+    #[value(name = "backupshort")]
+    BackupShort,
     Fronts,
 }
 
@@ -20,6 +23,7 @@ impl Subject {
     pub fn moments(self) -> &'static [Moment] {
         match self {
             Subject::Backup => Moment::OF_BACKUP,
+            Subject::BackupShort => &[Moment::RivalRefused, Moment::PausedRestoreStopped, Moment::SmallTargetFreed],
             Subject::Fronts => Moment::OF_FRONTS,
         }
     }
@@ -43,6 +47,7 @@ pub fn run(subject: Subject, seed: u64) -> Report {
         let story = async {
             match subject {
                 Subject::Backup => Box::pin(backup::run(random)).await,
+                Subject::BackupShort => Box::pin(backup::run_short(random)).await,
                 Subject::Fronts => Box::pin(fronts::run(random)).await,
             }
         };

@@ -40,6 +40,9 @@ pub enum Moment {
     MovedClusterContinued,
     NamesakesToldApart,
     NewestChosenOutOfOrder,
+    RivalRefused,
+    PausedRestoreStopped,
+    SmallTargetFreed,
     ReadJudged,
     EventJudged,
     WriteAfterLostWrites,
@@ -97,6 +100,9 @@ impl Moment {
             MovedClusterContinued,
             NamesakesToldApart,
             NewestChosenOutOfOrder,
+            RivalRefused,
+            PausedRestoreStopped,
+            SmallTargetFreed,
         ]
     };
     pub(crate) const OF_FRONTS: &[Moment] = {

@@ -1,7 +1,7 @@
-//! P34 (versions after a restore), the users and settings of a backup, and a restore that is interrupted.
+//! P34 (versions after a restore), the users and settings of a backup, a restore that is interrupted, and two at once.
 
 use anyhow::{Context, Result, ensure};
-use client::{Client, Options, PutOutcome};
+use client::{Client, Coordination, LockRequest, Options, PutOutcome};
 use e2e::dhtctl_commands::exit_code::DENIED;
 use e2e::dhtctl_commands::{command, feed, json, run, run_refused};
 use e2e::http_client::{ask, open};
@@ -139,4 +139,45 @@ fn an_interrupted_restore_is_named_and_can_be_finished() -> Result<()> {
     ensure!((all.matches("\"new\"").count(), all.matches("\"old\"").count()) == (20, KEYS - 20));
     await_verdict(&leaders, ALL_RIGHT)?;
     run_refused(&leaders, &line, DENIED, &["has keys already"])
+}
+
+/// P70 (one restore at a time). Guards against a lock that needs the permission `lock`, or that hides from a user with fewer keys.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_is_refused_while_another_has_its_keys() -> Result<()> {
+    let playground = start()?;
+    let (leaders, backup) = (playground.leaders()?, playground.directory().join("backup"));
+    for line in ["setr a/b/k old", "setr c/k old", &format!("backup {}", backup.display())] {
+        run(&leaders, line, 0)?;
+    }
+    run(&leaders, "setr a/b/k new", 0)?;
+    run(&leaders, "setr c/k new", 0)?;
+    run(&leaders, "user add anyone --allow read,write,watch,lock,operate", 0)?;
+    let token = playground.directory().join("ann");
+    let added = run(&leaders, "user add ann --allow read,write:a/b/ --allow read,write:c/ --output raw", 0)?;
+    std::fs::write(&token, added.stdout)?;
+    let as_ann = |line: &str, code| {
+        let output = run(&leaders, &format!("--token-file {} {line}", token.display()), code)?;
+        Ok::<_, anyhow::Error>(String::from_utf8([output.stdout, output.stderr].concat())?)
+    };
+    let restore = |prefix: &str, code| as_ann(&format!("restore {} --prefix {prefix} --yes", backup.display()), code);
+
+    // This stands for a restore of `a/` that is writing.
+    let coordination = Coordination::new(&leaders, Duration::from_secs(30))?;
+    let lease = coordination.grant(Duration::from_secs(600)).await?;
+    let request = LockRequest { client: "bob".into(), ends_with_lease: true, value: "another".into(), wait: None };
+    coordination.lock(&wire::restore_locks::name(0, "a/"), &lease, request).await?;
+
+    let refusal = restore("a/b/", DENIED)?;
+    ensure!(refusal.contains(r#"another restore is writing the prefix "a/""#), "{refusal}");
+    ensure!(as_ann("getr a/b/k", 0)?.contains("new"));
+    let beside = restore("c/", 0)?;
+    ensure!(!beside.contains("without a lock"), "{beside}");
+    ensure!(!as_ann("locks", 0)?.contains("_restore/"));
+    as_ann("lock_get _restore/1/a/ ann --try --ttl 10s", DENIED)?;
+
+    lease.revoke().await?;
+    restore("a/b/", 0)?;
+    ensure!(as_ann("getr a/b/k", 0)?.contains("old"));
+    ensure!(coordination.locks().await?.is_empty(), "a restore has kept its lock");
+    Ok(())
 }

@@ -16,4 +16,4 @@ mod operator;
 mod plan;
 mod story;
 
-pub(crate) use story::run;
+pub(crate) use story::{run, run_short};

@@ -22,14 +22,36 @@ pub(super) const STATUS_WAIT_MAX: Duration = Duration::from_secs(240);
 
 pub(crate) async fn run(mut random: Random) -> World {
     let plan = Plan::new(&mut random);
-    let scene = &Scene::new(World::new(random), plan);
+    let world = World::new(random);
+    Box::pin(run_main_story(&Scene::new(world.clone(), plan.clone()))).await;
+    run_short_stories(&world, plan).await;
+    world
+}
+
+/// Only the stories that follow the main one. They are quick.
+pub(crate) async fn run_short(mut random: Random) -> World {
+    let plan = Plan::new(&mut random);
+    let world = World::new(random);
+    run_short_stories(&world, plan).await;
+    world
+}
+
+/// Each has a cluster and a bucket of its own.
+async fn run_short_stories(world: &World, plan: Plan) {
+    if world.chance(300) {
+        Box::pin(operator::fill_a_small_target(world, &plan)).await;
+    }
+    Box::pin(operator::restore_twice_at_once(&Scene::new(world.clone(), plan))).await;
+}
+
+async fn run_main_story(scene: &Scene) {
     scene.world.trace(format_args!("{:?}", scene.plan));
     clients::write_cold_keys(scene);
     let archivers = &Archivers::new(scene);
     let story = Story { scene, archivers, faults: Faults { scene, archivers } };
     tokio::select! {
         biased;
-        () = Box::pin(story.tell()) => scene.world.clone(),
+        () = Box::pin(story.tell()) => {}
         never = Box::pin(archivers.keep_running()) => match never {},
         never = Box::pin(clients::keep_writing(scene)) => match never {},
         never = Box::pin(clients::keep_changing_namespaces(scene)) => match never {},

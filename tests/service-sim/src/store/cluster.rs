@@ -1,7 +1,8 @@
 //! What a cluster knows and does, without delays. The rules for `dhtctl status` are the real ones.
 
 use super::partition::{Entry, Keys, Partition, Writes};
-use crate::world::World;
+use super::restore_locks::RestoreLocks;
+use crate::world::{Shared, World};
 use bytes::Bytes;
 use client::{Cursor, Lineage, Transacted, WatchEvent};
 use std::collections::BTreeMap;
@@ -60,6 +61,7 @@ pub(crate) struct Cluster {
     pub(crate) stale_users: Option<Users>,
     /// By name: the holder, and when that has last renewed it.
     pub(super) locks: BTreeMap<String, (u64, u64)>,
+    pub(crate) restore_locks: Shared<RestoreLocks>,
     /// How far the agreed time is ahead.
     pub(crate) clock_error_ms: i64,
     /// A cluster that is restored into keeps its keys, so that the judge can see them.
@@ -96,6 +98,7 @@ impl Cluster {
             programs: Programs::default(),
             stale_users: None,
             locks: BTreeMap::new(),
+            restore_locks: Shared::default(),
             clock_error_ms: 0,
             expires_keys: true,
             losses: 0,

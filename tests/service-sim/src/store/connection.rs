@@ -2,17 +2,19 @@
 
 use super::cluster::Cluster;
 use super::partition::Entry;
+use super::restore_locks::Held;
 use crate::process::Machine;
 use crate::world::{Shared, World};
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::{Configure, Cursor, DeleteOutcome, Denial, Error, Found, Lineage, PutOutcome};
+use client::{Configure, Cursor, DeleteOutcome, Denial, Error, Found, Lineage, LockStatus, PutOutcome};
 use client::{ScanItem, ScanOptions, Transacted, WatchEvent, Written};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
-use store::{Batch, Host, Items, Lock, Nodes, Settings, Store, Viewleaders};
+use store::{Batch, Host, Items, Lock, Nodes, RestoreLock, Settings, Store, Viewleaders};
 use tokio::time::{Instant, sleep};
 use types::access::Users;
 use types::health::{Program, Task};
@@ -71,6 +73,16 @@ impl Connection {
     async fn travel(&self) {
         let is_late = self.cluster.lock().delays > 0;
         self.world.wait_up_to(if is_late { LATE_DELAY_MAX } else { DELAY_MAX }).await;
+        while self.machine.lock().holds_back_requests {
+            sleep(WATCH_PAUSE_MAX).await;
+        }
+    }
+
+    async fn travel_for_lock(&self) {
+        let takes_time = self.cluster.lock().restore_locks.lock().take_time;
+        if takes_time {
+            self.travel().await;
+        }
     }
 
     async fn read<T>(&self, effect: impl FnOnce(&mut Cluster) -> T) -> Result<T, Error> {
@@ -352,6 +364,20 @@ impl Viewleaders for Connection {
             }
         };
         Ok(renew.boxed())
+    }
+
+    async fn lock_for_restore(&self, prefix: &str, value: Bytes, ttl: Duration) -> Result<Arc<dyn RestoreLock>, Error> {
+        self.travel_for_lock().await;
+        let held = Held::take(&self.cluster.lock().restore_locks, &self.machine, prefix, value, ttl)?;
+        self.travel_for_lock().await;
+        Ok(Arc::new(held))
+    }
+
+    async fn restore_locks(&self) -> Result<Vec<LockStatus>, Error> {
+        self.travel_for_lock().await;
+        let locks = self.cluster.lock().restore_locks.lock().list();
+        self.travel_for_lock().await;
+        Ok(locks)
     }
 
     async fn retire_tokens(&self, through: FencingToken) -> Result<FencingToken, Error> {

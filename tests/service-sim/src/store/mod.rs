@@ -5,6 +5,7 @@
 mod cluster;
 mod connection;
 mod partition;
+mod restore_locks;
 
 pub(crate) use cluster::{Cluster, Disks, Snapshot};
 pub(crate) use connection::connect;

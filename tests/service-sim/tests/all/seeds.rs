@@ -37,6 +37,12 @@ fn a_few_seeds_keep_all_promises() {
     assert_no_violation(Subject::Fronts, &(0..8));
 }
 
+/// Two restores at once, and a target that is full before the first upkeep.
+#[test]
+fn the_short_stories_keep_all_promises() {
+    assert_no_violation(Subject::BackupShort, &(0..60));
+}
+
 /// In the first, a clone's upkeep ends the original's sessions. In the second, late listings hide short chains from each other.
 #[test]
 fn seeds_with_rare_orders_keep_all_promises() {

@@ -2,6 +2,8 @@
 //!
 //! A lease belongs to the user who created it. A user who could end another user's lease could delete the keys and release the
 //! locks that depend on it. Lists show only what their reader may use.
+//!
+//! P70 (one restore at a time): the lock of a restore needs no more than the permission to write the keys that it covers.
 
 use super::client_request::ClientRequest;
 use crate::raft::LockTable;
@@ -9,6 +11,7 @@ use daemon::gate::Principal;
 use types::LeaseId;
 use types::access::{Action, Denied};
 use viewcore::coordination::Request;
+use wire::restore_locks;
 
 /// The most leases that an anonymous client may renew in one request. The answer lists them all as gone, and stays in memory
 /// until the client reads it.
@@ -38,7 +41,9 @@ pub(super) fn permitted(
             use_lease(principal, *lease)?;
         }
         ClientRequest::Change(Request::Acquire { name, claim, .. }) => {
-            principal.check(&Action::UseLock(name))?;
+            if !(claim.bound && may_restore(principal, name)) {
+                principal.check(&Action::UseLock(name))?;
+            }
             use_lease(principal, claim.lease)?;
         }
         ClientRequest::Change(Request::Abandon { name, lease, .. }) => {
@@ -85,8 +90,15 @@ pub(super) fn own_leases(
     })
 }
 
-/// Leaves out locks that the principal may not use.
+/// Whether this is the lock of a restore, and the principal may write all keys that it covers.
+fn may_restore(principal: &mut Principal, lock: &str) -> bool {
+    restore_locks::prefix_of(lock).is_some_and(|prefix| principal.may_see(&Action::Write(prefix.as_bytes())))
+}
+
+/// Leaves out locks that the principal may not use. A restore also sees the locks of wider restores that overlap its own.
 pub(super) fn retain_locks(principal: &Principal, names: &mut Vec<String>) {
     let mut principal = principal.clone();
-    names.retain(|name| principal.may_see(&Action::UseLock(name)));
+    let restores: Vec<String> = names.iter().filter(|name| may_restore(&mut principal, name)).cloned().collect();
+    let is_rival = |name: &str| restores.iter().any(|own| restore_locks::overlap(own, name));
+    names.retain(|name| principal.may_see(&Action::UseLock(name)) || is_rival(name));
 }
