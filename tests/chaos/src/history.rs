@@ -29,6 +29,14 @@ impl<T: PartialEq> History<T> {
         self.during(time, time).last().map(|(_, value)| value)
     }
 
+    /// A copy without the values that had ended before `from`.
+    pub(crate) fn since(&self, from: Instant) -> History<T>
+    where
+        T: Clone,
+    {
+        History(self.during(from, Instant::now()).to_vec())
+    }
+
     /// The value at `from` and all later ones through `to`, each with its beginning.
     pub(crate) fn during(&self, from: Instant, to: Instant) -> &[(Instant, T)] {
         let begun = |time| self.0.partition_point(|(since, _)| *since <= time).max(1).min(self.0.len());

@@ -2,6 +2,7 @@
 
 use super::facts::{Facts, Members};
 use super::long_wait::{LongWait, Subject};
+use super::needs::Needs;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The evidence begins this long before the wait.
@@ -9,6 +10,8 @@ const LEAD_TIME: Duration = Duration::from_secs(1);
 /// So many of a server's first lines are shown, and as many of its last ones.
 const LINES_AT_EACH_END: usize = 5;
 const LINE_CHARACTERS_MAX: usize = 300;
+/// The replicas are shown for at most so many partitions of a request.
+const PLACEMENTS_MAX: usize = 12;
 
 /// The lines of each server's log, with their times.
 pub(super) struct Logs(Vec<Vec<(Instant, String)>>);
@@ -30,10 +33,13 @@ impl Logs {
 /// One line for each event around the wait, in their order. Times count from `zero`.
 pub(super) fn collect(facts: &Facts, logs: &Logs, wait: &LongWait, zero: Instant) -> Vec<String> {
     let (from, to) = (wait.began.checked_sub(LEAD_TIME).unwrap_or(wait.began), wait.ended);
-    let (request, partition) = match &wait.subject {
-        Subject::Partition(partition, key) => (format!("a write of {key} in {partition}"), Some(*partition)),
-        Subject::Viewleaders => ("the grant of a lease".to_owned(), None),
-        Subject::Workload { name, .. } => (format!("a request of the workload {name}"), None),
+    let (request, partitions) = match &wait.subject {
+        Subject::Partition(partition, key) => (format!("a write of {key} in {partition}"), vec![*partition]),
+        Subject::Viewleaders => ("the grant of a lease".to_owned(), Vec::new()),
+        Subject::Workload { needs, .. } => (
+            format!("a request of the workload {}", wait.subject.name()),
+            needs.partitions.union(&needs.of_lock_holders).copied().collect(),
+        ),
     };
     let mut events =
         vec![(wait.began, format!("client: begins {request}")), (to, "client: waits no longer".to_owned())];
@@ -44,7 +50,11 @@ pub(super) fn collect(facts: &Facts, logs: &Logs, wait: &LongWait, zero: Instant
         events.push((*time, format!("harness: {}", troubles.as_deref().unwrap_or("no fault"))));
     }
     events.extend(facts.verdicts.during(from, to).iter().map(|(time, said)| (*time, format!("status: {said}"))));
-    if let Some(partition) = partition {
+    if let Subject::Workload { needs: Needs { front: Some(front), .. }, .. } = &wait.subject {
+        let states = front.during(from, to).iter();
+        events.extend(states.map(|(time, state)| (*time, format!("harness: {}", state.describe()))));
+    }
+    for partition in partitions.iter().take(PLACEMENTS_MAX) {
         let placements = facts.placements.during(from, to).iter();
         let mut placements: Vec<_> =
             placements.filter_map(|(time, all)| Some((*time, all.get(partition.0 as usize)?))).collect();
@@ -55,10 +65,9 @@ pub(super) fn collect(facts: &Facts, logs: &Logs, wait: &LongWait, zero: Instant
             events.push((time, format!("view: {partition} is in {} on {}{prior}", it.term, facts.names(&it.replicas))));
         }
     }
-    let partition = partition.map(|partition| partition.to_string());
+    let partitions: Vec<String> = partitions.iter().map(ToString::to_string).collect();
     for (server, log) in facts.servers.iter().zip(&logs.0) {
-        let is_wanted =
-            |(time, line): &&(Instant, String)| (from..=to).contains(time) && concerns(line, partition.as_deref());
+        let is_wanted = |(time, line): &&(Instant, String)| (from..=to).contains(time) && concerns(line, &partitions);
         let mut lines: Vec<_> = log.iter().filter(is_wanted).collect();
         if lines.len() > 2 * LINES_AT_EACH_END {
             let left_out = LINES_AT_EACH_END..lines.len() - LINES_AT_EACH_END;
@@ -73,8 +82,8 @@ pub(super) fn collect(facts: &Facts, logs: &Logs, wait: &LongWait, zero: Instant
     events.into_iter().map(line).collect()
 }
 
-/// Whether a line of a log may concern the partition: it names that one, or none.
-fn concerns(line: &str, partition: Option<&str>) -> bool {
+/// Whether a line of a log may concern the partitions: it names one of them, or no partition at all.
+fn concerns(line: &str, partitions: &[String]) -> bool {
     let named = line.split_once("partition=").and_then(|(_, rest)| rest.split(' ').next());
-    named.zip(partition).is_none_or(|(named, partition)| named == partition)
+    partitions.is_empty() || named.is_none_or(|named| partitions.iter().any(|partition| partition == named))
 }

@@ -5,17 +5,20 @@
 //! cluster (what the harness did to servers and links) ─────┘      └─► evidence, if a wait is unexplained
 //! ```
 //!
-//! A fault alone is no cause, because the cluster promises to serve during most faults. `causes.rs` lists what counts.
+//! A fault alone is no cause, because the cluster promises to serve during most faults. `causes` lists what counts,
+//! and `needs` says where it counts for a request of a workload.
 
 mod causes;
 mod evidence;
 mod explanation;
 mod facts;
 mod long_wait;
+mod needs;
 mod observer;
 
 use check::report::Wait;
 pub(crate) use long_wait::{LONG_WAIT, LongWait, Subject};
+pub(crate) use needs::{FrontState, Needs};
 pub(crate) use observer::Observer;
 use std::time::Duration;
 

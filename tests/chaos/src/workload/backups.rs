@@ -171,7 +171,9 @@ impl BackupWorkload {
         let old = Some(old).filter(|old| self.records().created.get(old).is_some_and(|it| it.outcome == Outcome::Done));
         let transaction = self.keys(new).into_iter().fold(worker.client.transaction(), |it, key| it.put(key, "x"));
         let transaction = old.into_iter().flat_map(|old| self.keys(old)).fold(transaction, |it, key| it.delete(key));
-        let (called, outcome) = (Instant::now(), timed(worker, transaction.commit()).await.outcome.checked());
+        let keys: Vec<String> = old.into_iter().chain([new]).flat_map(|pair| self.keys(pair)).collect();
+        let needs = worker.needs(&keys);
+        let (called, outcome) = (Instant::now(), timed(worker, needs, transaction.commit()).await.outcome.checked());
         let (write, records) = (Write { called, answered: Instant::now(), outcome }, &mut *self.records());
         records.created.insert(new, write);
         records.deleted.extend(old.map(|old| (old, write)));

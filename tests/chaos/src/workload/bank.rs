@@ -7,6 +7,7 @@ use super::timed_request::{ask, timed};
 use super::workload_client::Competition;
 use super::{Workload, WorkloadClient};
 use crate::error::Error;
+use crate::waits::Needs;
 use bytes::Bytes;
 use check::bank::{Account, Action, Transaction};
 use check::report::WorkloadResult;
@@ -99,7 +100,8 @@ impl BankWorkload {
     }
 
     async fn read_all(&self, worker: &WorkloadClient) {
-        let read = ask(worker, worker.client.read_together(&self.all()), Competition::ForKeys).await;
+        let keys = self.all();
+        let read = ask(worker, worker.needs(&keys), worker.client.read_together(&keys), Competition::ForKeys).await;
         // A failed read proves nothing.
         let RequestOutcome::Done(found) = &read.outcome else { return };
         self.record(Transaction {
@@ -117,7 +119,9 @@ impl BankWorkload {
         let to = (from + 1 + worker.random.below(ACCOUNTS as usize - 1) as u64) % ACCOUNTS;
         let amount = 1 + worker.random.below(AMOUNT_MAX as usize) as i64;
         let keys = [Bytes::from(self.key(from)), Bytes::from(self.key(to))];
-        let read = timed(worker, worker.client.read_together(&keys)).await;
+        // Other transactions lock these accounts together with any others.
+        let needs = Needs { of_lock_holders: worker.partitions_of(&self.keys()), ..worker.needs(&keys) };
+        let read = timed(worker, needs.clone(), worker.client.read_together(&keys)).await;
         let RequestOutcome::Done(found) = read.outcome else { return };
         let id = 1 + self.transfers.fetch_add(1, Ordering::Relaxed);
         let mut transaction = worker.client.transaction();
@@ -129,7 +133,7 @@ impl BankWorkload {
             };
             transaction = transaction.put(key, format!("{balance} {id}"));
         }
-        let committed = timed(worker, transaction.commit()).await;
+        let committed = timed(worker, needs, transaction.commit()).await;
         let outcome = match &committed.outcome {
             RequestOutcome::Done(transacted) if !transacted.succeeded => check::Outcome::NotDone,
             outcome => outcome.checked(),

@@ -9,6 +9,7 @@ use super::request_outcome::RequestOutcome;
 use super::timed_request::{TimedRequest, in_line, timed};
 use super::{Workload, WorkloadClient};
 use crate::error::Error;
+use crate::waits::Needs;
 use bytes::Bytes;
 use check::locks::{Action, Operation};
 use check::report::WorkloadResult;
@@ -109,7 +110,7 @@ impl LocksWorkload {
     /// Acquires a lock, writes with its token and releases it. Some clients pause for too long in between.
     async fn hold(&self, worker: &mut WorkloadClient, holder: &str) {
         let lock = self.lock(worker.random.below(LOCKS));
-        let granted = timed(worker, worker.coordination.grant(LEASE_TTL_MIN)).await;
+        let granted = timed(worker, Needs::viewleaders(), worker.coordination.grant(LEASE_TTL_MIN)).await;
         let RequestOutcome::Done(lease) = granted.outcome else { return };
         let claimed =
             LockRequest { client: holder.to_owned(), ends_with_lease: true, value: Bytes::new(), wait: Some(WAIT_MAX) };
@@ -124,7 +125,7 @@ impl LocksWorkload {
             RequestOutcome::NotDone | RequestOutcome::Unknown => Some(lease),
         };
         if let Some(lease) = lease {
-            timed(worker, lease.revoke()).await;
+            timed(worker, Needs::viewleaders(), lease.revoke()).await;
         }
     }
 
@@ -154,7 +155,9 @@ impl LocksWorkload {
         if let Some(lease) = &lease {
             self.look(worker, guard, lease);
         }
-        let released = timed(worker, worker.coordination.release(&guard.name, &guard.client, guard.token)).await;
+        let released =
+            timed(worker, Needs::viewleaders(), worker.coordination.release(&guard.name, &guard.client, guard.token))
+                .await;
         let action = Action::Release(guard.token.0);
         self.record(worker, &guard.name, &released, action, released.outcome.checked(), None);
         lease
@@ -176,7 +179,8 @@ impl LocksWorkload {
         let token = guard.token;
         let fence = Fence { name: guard.name.clone().into(), token };
         let put = worker.client.put_fenced(key.clone(), token.0.to_string(), Condition::None, Some(fence));
-        let written = timed(worker, async {
+        let needs = Needs { viewleaders: true, ..worker.needs(&[&key]) };
+        let written = timed(worker, needs, async {
             match put.await {
                 Ok(PutOutcome::Done(written)) => Ok(Some(written.version.0)),
                 // The write had no condition, so a failed condition means that nothing was written. The final check

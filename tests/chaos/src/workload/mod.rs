@@ -4,7 +4,8 @@
 //! workload reads the final state and checks its history. The outcome of an operation without an answer is *unknown*:
 //! it may have taken effect, may still do so, or never will.
 //!
-//! To add a workload, write a file with a [`Workload`] and add it to `WORKLOADS`.
+//! To add a workload, write a file with a [`Workload`] and add it to `WORKLOADS`. Each request says what it
+//! [needs](crate::waits::Needs), because only trouble there explains a long wait.
 
 mod appends;
 mod backups;

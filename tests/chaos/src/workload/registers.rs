@@ -110,7 +110,8 @@ impl RegistersWorkload {
                 _ => Condition::None,
             };
             if choice >= 92 {
-                let deleted = timed(&worker, worker.client.delete(key.clone(), condition.clone())).await;
+                let deleted =
+                    timed(&worker, worker.needs(&[&key]), worker.client.delete(key.clone(), condition.clone())).await;
                 let response = match &deleted.outcome {
                     RequestOutcome::Done(DeleteOutcome::Done(written)) => written_response(written),
                     RequestOutcome::Done(DeleteOutcome::NotFound) => Response::NotFound,

@@ -3,6 +3,7 @@
 use super::WorkloadClient;
 use super::request_outcome::RequestOutcome;
 use super::workload_client::Competition;
+use crate::waits::Needs;
 use client::{Error, Found, PutOutcome};
 use types::Condition;
 
@@ -26,33 +27,35 @@ impl<T> TimedRequest<T> {
 /// Carries out a request and counts its outcome.
 pub(crate) async fn timed<T>(
     worker: &WorkloadClient,
+    needs: Needs,
     question: impl Future<Output = Result<T, Error>>,
 ) -> TimedRequest<T> {
-    ask(worker, question, Competition::None).await
+    ask(worker, needs, question, Competition::None).await
 }
 
-/// Like [`timed`], for requests that may have to queue.
+/// Like [`timed`], for requests that may have to queue for a lock.
 pub(crate) async fn in_line<T>(
     worker: &WorkloadClient,
     question: impl Future<Output = Result<T, Error>>,
 ) -> TimedRequest<T> {
-    ask(worker, question, Competition::InLine).await
+    ask(worker, Needs::viewleaders(), question, Competition::InLine).await
 }
 
 /// Like [`timed`], for any kind of request.
 pub(crate) async fn ask<T>(
     worker: &WorkloadClient,
+    needs: Needs,
     question: impl Future<Output = Result<T, Error>>,
     competition: Competition,
 ) -> TimedRequest<T> {
     let called_us = worker.load.now_us();
     let outcome = RequestOutcome::of(question.await);
-    worker.count(&outcome, called_us, competition);
+    worker.count(&outcome, called_us, needs, competition);
     TimedRequest { called_us, answered_us: worker.load.now_us(), outcome }
 }
 
 pub(crate) async fn get(worker: &WorkloadClient, key: &str) -> TimedRequest<Option<Found>> {
-    timed(worker, worker.client.get(key.to_owned())).await
+    timed(worker, worker.needs(&[key]), worker.client.get(key.to_owned())).await
 }
 
 pub(crate) async fn put(
@@ -61,5 +64,5 @@ pub(crate) async fn put(
     value: String,
     condition: Condition,
 ) -> TimedRequest<PutOutcome> {
-    timed(worker, worker.client.put(key.to_owned(), value, condition)).await
+    timed(worker, worker.needs(&[key]), worker.client.put(key.to_owned(), value, condition)).await
 }

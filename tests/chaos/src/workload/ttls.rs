@@ -2,9 +2,10 @@
 
 use super::contract::read_all;
 use super::request_outcome::RequestOutcome;
-use super::timed_request::{get, timed};
+use super::timed_request::timed;
 use super::{SharedLoad, Workload, WorkloadClient};
 use crate::error::Error;
+use crate::waits::Needs;
 use check::report::WorkloadResult;
 use check::ttls::{ExpiringKey, Read};
 use client::{Client, PutOutcome};
@@ -85,7 +86,9 @@ impl TtlWorkload {
         let key = format!("{}ttl-{}-{number}", self.prefix, worker.number);
         let (least, most) = if worker.random.percent(75) { SHORT_TTL } else { LONG_TTL };
         let ttl = worker.random.between(least, most);
-        let put = timed(worker, worker.client.put_with_ttl(key.clone(), "alive", ttl, Condition::None, None)).await;
+        let needs = Needs { agreed_time: true, ..worker.needs(&[&key]) };
+        let put =
+            timed(worker, needs, worker.client.put_with_ttl(key.clone(), "alive", ttl, Condition::None, None)).await;
         if let RequestOutcome::Done(PutOutcome::Done(_)) = put.outcome {
             let (ttl_us, written) = (ttl.as_micros() as u64, put.called_us..put.answered_us);
             self.keys().push(ExpiringKey {
@@ -100,7 +103,8 @@ impl TtlWorkload {
 
     async fn read(&self, worker: &WorkloadClient, which: usize) {
         let key = name(&self.keys()[which]);
-        let read = get(worker, &key).await;
+        let needs = Needs { agreed_time: true, ..worker.needs(&[&key]) };
+        let read = timed(worker, needs, worker.client.get(key)).await;
         if let RequestOutcome::Done(found) = read.outcome {
             self.keys()[which].reads.push(Read { during: read.called_us..read.answered_us, found: found.is_some() });
         }

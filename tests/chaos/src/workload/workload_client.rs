@@ -3,13 +3,15 @@
 use super::request_outcome::RequestOutcome;
 use crate::load_meter::{CompletedRequest, LoadMeter, RequestEnd};
 use crate::random::Random;
-use crate::waits::{LONG_WAIT, LongWait, Subject};
+use crate::waits::{LONG_WAIT, LongWait, Needs, Subject};
 use check::ttls::AllClocksWrong;
 use client::{Client, Connector, Coordination};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use types::PartitionId;
 
 /// What a client of a workload works with.
 #[derive(Clone)]
@@ -50,7 +52,7 @@ pub(crate) enum Competition {
     None,
     /// It starts over whenever another client of the workload changes one of its keys.
     ForKeys,
-    /// It has to queue, so its latency says nothing about the servers.
+    /// It has to queue, so its latency says nothing about the servers, and its wait needs no cause.
     InLine,
 }
 
@@ -100,9 +102,20 @@ impl WorkloadClient {
         !self.load.has_ended()
     }
 
+    pub(crate) fn partitions_of(&self, keys: &[impl AsRef<[u8]>]) -> BTreeSet<PartitionId> {
+        let view = self.client.view();
+        keys.iter().map(|key| view.partition_of(key.as_ref())).collect()
+    }
+
+    /// What a request of this client for these keys needs.
+    pub(crate) fn needs(&self, keys: &[impl AsRef<[u8]>]) -> Needs {
+        Needs { partitions: self.partitions_of(keys), node: self.through.clone(), ..Needs::default() }
+    }
+
     /// Counts an answer.
-    pub(crate) fn count<T>(&self, outcome: &RequestOutcome<T>, called_us: u64, competition: Competition) {
-        let in_line = competition == Competition::InLine;
+    pub(crate) fn count<T>(&self, outcome: &RequestOutcome<T>, called_us: u64, needs: Needs, competition: Competition) {
+        // The latency at a front says little about the servers, because the harness pauses it.
+        let in_line = competition == Competition::InLine || needs.front.is_some();
         let ended = match outcome {
             RequestOutcome::Done(_) => RequestEnd::Done,
             RequestOutcome::NotDone => RequestEnd::NotDone,
@@ -112,10 +125,10 @@ impl WorkloadClient {
         self.load.meter.record(CompletedRequest { workload: self.workload, called, ended, in_line });
         let began = self.load.began + called;
         let successes = &mut self.load.successes.lock().unwrap_or_else(PoisonError::into_inner)[self.workload];
-        if !in_line && began.elapsed() > LONG_WAIT {
+        if competition != Competition::InLine && began.elapsed() > LONG_WAIT {
             let meanwhile = &successes[successes.partition_point(|time| *time < began)..];
             let overtaken = if competition == Competition::ForKeys { meanwhile.to_vec() } else { Vec::new() };
-            let subject = Subject::Workload { name: self.workload_name, through: self.through.clone(), overtaken };
+            let subject = Subject::Workload { name: self.workload_name, needs, overtaken };
             self.load.long_waits().push(LongWait { subject, began, ended: Instant::now() });
         }
         if ended == RequestEnd::Done {

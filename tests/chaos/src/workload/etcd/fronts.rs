@@ -3,16 +3,18 @@
 //! A front has no disk, so a thread with a runtime of its own does as well as a process. Dropping the runtime kills the front
 //! wherever its tasks are, and blocking the thread pauses it.
 
+use crate::history::History;
 use crate::random::Random;
+use crate::waits::{FrontState, Needs};
 use crate::workload::WorkloadClient;
 use crate::workload::request_outcome::RequestOutcome;
 use crate::workload::timed_request::TimedRequest;
 use crate::workload::workload_client::Competition;
 use client::{Connector, Leaders};
-use etcd_front::{Config, Front, Port};
-use std::sync::Arc;
+use etcd_front::{Config, Front, Name, Port};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
@@ -37,10 +39,35 @@ struct Shared {
     ports: [AtomicU16; 2],
     /// The front has answered since its last fault. Only then may it fail again: a restart would hide that it hangs.
     has_answered: [AtomicBool; 2],
+    /// What has happened to each front, for the causes of long waits.
+    states: [Mutex<History<FrontState>>; 2],
     /// A fault of the other front that strikes this one, too.
     joint_faults: [watch::Sender<Fault>; 2],
     faults: AtomicUsize,
     is_stopped: AtomicBool,
+}
+
+impl Shared {
+    fn states(&self, index: usize) -> MutexGuard<'_, History<FrontState>> {
+        self.states[index].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note(&self, index: usize, state: FrontState) {
+        self.states(index).note(Instant::now(), state);
+    }
+
+    /// An answer ends a start only if the call began during that start. An older one may come from the killed front.
+    fn note_answer(&self, index: usize, called: Instant) {
+        self.has_answered[index].store(true, Relaxed);
+        let (mut states, now) = (self.states(index), Instant::now());
+        if matches!(states.during(called, now), [(_, FrontState::Starting)]) {
+            states.note(now, FrontState::Serving);
+        }
+    }
+}
+
+fn namespace() -> Name {
+    "chaos".parse().expect("it is a name")
 }
 
 pub(super) struct Fronts(Arc<Shared>);
@@ -49,6 +76,7 @@ impl Fronts {
     pub(super) fn start(worker: &mut WorkloadClient) -> Fronts {
         let shared = Arc::new(Shared::default());
         for index in 0..2 {
+            shared.note(index, FrontState::Starting);
             let (shared, mut worker) =
                 (shared.clone(), WorkloadClient { random: Random::new(worker.random.next()), ..worker.clone() });
             std::thread::spawn(move || {
@@ -61,6 +89,7 @@ impl Fronts {
                             () = disturb(&shared, index, &mut worker) => {}
                         }
                     });
+                    shared.note(index, FrontState::Starting);
                     shared.ports[index].store(0, Relaxed);
                     shared.has_answered[index].store(false, Relaxed);
                     runtime.shutdown_background();
@@ -85,7 +114,7 @@ impl Fronts {
 }
 
 async fn serve(port: &AtomicU16, connector: Connector, viewleaders: Vec<String>) {
-    let ports = vec![Port { namespace: "chaos".parse().expect("it is a name"), address: "127.0.0.1:0".to_owned() }];
+    let ports = vec![Port { namespace: namespace(), address: "127.0.0.1:0".to_owned() }];
     let config = Config {
         status_address: None,
         ports,
@@ -124,7 +153,11 @@ async fn disturb(shared: &Shared, index: usize, worker: &mut WorkloadClient) {
         shared.faults.fetch_add(1, Relaxed);
         match fault {
             Fault::Kill => return,
-            Fault::Pause(pause) => std::thread::sleep(pause),
+            Fault::Pause(pause) => {
+                shared.note(index, FrontState::Paused);
+                std::thread::sleep(pause);
+                shared.note(index, FrontState::Serving);
+            }
         }
     }
 }
@@ -146,6 +179,7 @@ impl<'a> Caller<'a> {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let (index, called_us) = (self.worker.random.below(2), self.worker.load.now_us());
+        let called = Instant::now();
         if self.channels[index].is_none() {
             self.channels[index] = self.fronts.connect(index).await;
         }
@@ -156,9 +190,12 @@ impl<'a> Caller<'a> {
             None => RequestOutcome::NotDone,
         };
         let answered_us = self.worker.load.now_us();
-        self.worker.count(&outcome, called_us, Competition::InLine);
+        let front = Some(self.fronts.0.states(index).since(called));
+        // P36 (etcd namespaces): all keys of a namespace are in one partition, and each write gets its turn.
+        let needs = Needs { front, ..self.worker.needs(&[namespace().prefix()]) };
+        self.worker.count(&outcome, called_us, needs, Competition::None);
         if matches!(outcome, RequestOutcome::Done(_)) {
-            self.fronts.0.has_answered[index].store(true, Relaxed);
+            self.fronts.0.note_answer(index, called);
         } else {
             self.channels[index] = None;
             tokio::time::sleep(REST_AFTER_FAILURE).await;

@@ -10,6 +10,7 @@ use super::workload_client::Competition;
 use super::{Workload, WorkloadClient};
 use crate::cluster::REDIS_PORT;
 use crate::error::Error;
+use crate::waits::Needs;
 use bytes::Bytes;
 use check::counters::{Action, Operation};
 use check::report::WorkloadResult;
@@ -132,6 +133,17 @@ impl RedisWorkload {
         format!("{}redis-hash", self.prefix)
     }
 
+    /// What a command for these counters needs. Transactions lock the first [`COUNTERS`] together with each other.
+    fn needs(&self, worker: &WorkloadClient, counters: &[impl AsRef<str>]) -> Needs {
+        let key = |counter: &str| if FIELDS.contains(&counter) { self.hash_key() } else { counter.to_owned() };
+        let keys: Vec<String> = counters.iter().map(|counter| key(counter.as_ref())).collect();
+        let shared: Vec<String> = (0..COUNTERS).map(|which| self.key(which)).collect();
+        match keys.iter().any(|key| shared.contains(key)) {
+            true => Needs { of_lock_holders: worker.partitions_of(&shared), ..worker.needs(&keys) },
+            false => worker.needs(&keys),
+        }
+    }
+
     /// Reads and increments counters. Returns whether the connection still works.
     async fn work(
         &self,
@@ -222,7 +234,7 @@ impl RedisWorkload {
     async fn read(&self, worker: &WorkloadClient, connection: &mut MultiplexedConnection, key: &str) -> Option<i64> {
         let called_us = worker.load.now_us();
         let found = ask::<Option<i64>>(connection, cmd("GET").arg(key)).await;
-        worker.count(&found, called_us, Competition::None);
+        worker.count(&found, called_us, self.needs(worker, &[key]), Competition::None);
         let RequestOutcome::Done(value) = found else { return None };
         let value = value.unwrap_or(0);
         self.record(worker, key, called_us, Action::Read(value), check::Outcome::Done);
@@ -240,7 +252,8 @@ impl RedisWorkload {
         let called_us = worker.load.now_us();
         let outcome = ask::<Option<T>>(connection, command).await;
         let is_script = matches!(command.args_iter().next(), Some(redis::Arg::Simple(b"EVAL")));
-        worker.count(&outcome, called_us, if is_script { Competition::ForKeys } else { Competition::None });
+        let competition = if is_script { Competition::ForKeys } else { Competition::None };
+        worker.count(&outcome, called_us, self.needs(worker, keys), competition);
         let checked = match &outcome {
             RequestOutcome::Done(None) => check::Outcome::NotDone,
             outcome => outcome.checked(),

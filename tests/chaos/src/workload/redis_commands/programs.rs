@@ -37,11 +37,12 @@ impl RedisWorkload {
     /// Increments counters that are always equal. The first one stands for all.
     pub(super) async fn increment_many(&self, worker: &WorkloadClient, connection: &mut MultiplexedConnection) -> bool {
         let (mut transaction, first, called_us) = (redis::pipe(), self.one_of_many(0), worker.load.now_us());
-        for which in 0..MANY {
-            transaction.incr(self.one_of_many(which), 1);
+        let keys: Vec<String> = (0..MANY).map(|which| self.one_of_many(which)).collect();
+        for key in &keys {
+            transaction.incr(key, 1);
         }
         let sums = outcome_of::<Vec<i64>>(exec_reply(connection, transaction.atomic()).await);
-        worker.count(&sums, called_us, Competition::None);
+        worker.count(&sums, called_us, worker.needs(&keys), Competition::None);
         self.record(worker, &first, called_us, Action::Add(1), sums.checked());
         if let RequestOutcome::Done(sums) = &sums {
             // If they differ, the sum becomes one that no counter can have.
@@ -69,7 +70,7 @@ impl RedisWorkload {
             }
             repeats += 1;
         };
-        worker.count(&sum, called_us, Competition::None);
+        worker.count(&sum, called_us, self.needs(worker, &[counter, other]), Competition::None);
         self.record(worker, counter, called_us, Action::Add(1), sum.checked());
         !matches!(sum, RequestOutcome::Unknown)
     }

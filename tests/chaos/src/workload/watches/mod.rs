@@ -81,7 +81,8 @@ impl WatchesWorkload {
             }
             let key = self.key(worker.random.below(KEYS));
             if worker.random.percent(DELETES_PERCENT) {
-                let deleted = timed(&worker, worker.client.delete(key.clone(), Condition::None)).await;
+                let deleted =
+                    timed(&worker, worker.needs(&[&key]), worker.client.delete(key.clone(), Condition::None)).await;
                 let version = match &deleted.outcome {
                     RequestOutcome::Done(DeleteOutcome::Done(written)) => Some(written.version.0),
                     _ => None,

@@ -1,12 +1,19 @@
 //! Decides for each moment of a wait whether anything kept the cluster from answering.
 //!
+//! A cause counts only in a part of the cluster that the request [needs](Needs).
+//!
 //! | Cause | Explains at most |
 //! | --- | --- |
 //! | No majority of the partition's replicas works and is connected. | all of it |
 //! | The partition needs a new term, and no majority of the viewleaders works or can be reached. | all of it |
 //! | The primary or the leading viewleader is sick, and is not replaced yet (P37, sick servers). | 6 s |
-//! | The primary or the leader reaches a majority only through slow disks or links (P55, slow disks). | ten writes |
+//! | The primary or the leader reaches a majority only through slow disks or links (P55, slow disks). | ten writes; thirty at an etcd front |
 //! | A Redis client's own node doesn't work, or is cut off. | all of it |
+//! | Two working servers that the request passes between are cut off from each other. | all of it |
+//! | The link between those servers is slow. | ten round trips |
+//! | The etcd front is paused. | all of it |
+//! | The etcd front is starting, and loads its namespace. | 3 s |
+//! | The etcd front is starting, and the viewleaders or most clocks are in trouble. | as for those |
 //! | A script or a read of all accounts must start over, because other clients keep succeeding with its keys. | 3 s |
 //! | A TTL can't begin or end, because most clocks are wrong (P30, agreed time). | all of it |
 //! | The old authority is being retired, so all connections must be opened again. | 1 s |
@@ -14,9 +21,12 @@
 
 use super::facts::{Facts, Placement};
 use super::long_wait::{LONG_WAIT, LongWait, Subject};
+use super::needs::{FrontState, Needs};
 use crate::cluster::{Conditions, Life};
 use crate::network::{LinkState, RETRANSMIT_AFTER};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
+use types::PartitionId;
 
 /// How far apart the moments are.
 const STEP: Duration = Duration::from_millis(50);
@@ -24,6 +34,11 @@ const STEP: Duration = Duration::from_millis(50);
 const SICKNESS_NOTICED_WITHIN: Duration = Duration::from_secs(6);
 /// P55 (slow disks): a primary may need the time of so many writes for one step.
 const SLOW_WRITES_MAX: u32 = 10;
+/// P36 (etcd namespaces): a write waits for its front's previous batch, may lose four races, and then waits in line.
+const SLOW_WRITES_AT_FRONT_MAX: u32 = 3 * SLOW_WRITES_MAX;
+/// A front may take this long to connect and to load its namespace. With [`LONG_WAIT`], that is less than the 7 s after
+/// which a front fails a call. So a front that never finishes loading is noticed.
+const FRONT_LOADED_WITHIN: Duration = Duration::from_secs(3);
 /// A request counts as overtaken for this long before another client's success, and for at most [`LONG_WAIT`] in all.
 const OVERTAKEN_FOR: Duration = Duration::from_millis(250);
 /// All servers and clients may take this long to connect again, if they all do it at once.
@@ -50,6 +65,15 @@ impl Obstacle {
     fn lasting(what: String) -> Obstacle {
         Obstacle { what, explains_max: Duration::MAX }
     }
+
+    fn after(self, reason: &str) -> Obstacle {
+        Obstacle { what: format!("{reason} {}", self.what), ..self }
+    }
+}
+
+/// The obstacle that explains most. Of equal ones, the first.
+fn greatest(obstacles: impl IntoIterator<Item = Option<Obstacle>>) -> Option<Obstacle> {
+    obstacles.into_iter().flatten().min_by_key(|obstacle| std::cmp::Reverse(obstacle.explains_max))
 }
 
 /// The causes of a wait in their order, and the longest time for which it had none.
@@ -80,23 +104,20 @@ fn obstacle(facts: &Facts, wait: &LongWait, time: Instant) -> Option<Obstacle> {
     if let Some(stall) = facts.stalls.iter().find(|stall| (stall.began..stall.ended).contains(&time)) {
         return Some(Obstacle::lasting(stall.what.to_owned()));
     }
-    let moment = Moment { facts, now: facts.conditions.at(time)?, time, wait_began: wait.began };
+    let slow_writes_max = match &wait.subject {
+        Subject::Workload { needs: Needs { front: Some(_), .. }, .. } => SLOW_WRITES_AT_FRONT_MAX,
+        _ => SLOW_WRITES_MAX,
+    };
+    let moment = Moment { facts, now: facts.conditions.at(time)?, time, wait_began: wait.began, slow_writes_max };
     let of_subject = match &wait.subject {
         Subject::Partition(partition, _) => moment.of_partition(partition.0 as usize),
         Subject::Viewleaders => moment.of_viewleaders(),
-        Subject::Workload { name, through, overtaken } => {
-            let partitions = (0..facts.placements.at(time)?.len()).map(|partition| moment.of_partition(partition));
-            let own = match (*name, through) {
-                ("locks", _) => moment.of_viewleaders(),
-                ("ttls", _) => moment.of_clocks(),
-                (_, Some(host)) => moment.of_own_node(host),
-                _ => None,
-            };
+        Subject::Workload { name, needs, overtaken } => {
             let by_others = overtaken.iter().any(|success| (time..time + OVERTAKEN_FOR).contains(success)).then(|| {
                 let what = format!("other clients of {name} kept succeeding with the keys that the request needed");
                 Obstacle { what, explains_max: LONG_WAIT }
             });
-            partitions.chain([own, by_others]).flatten().max_by_key(|obstacle| obstacle.explains_max)
+            greatest([moment.of_request(needs), by_others])
         }
     };
     let what = || "the old authority was retired, so all connections had to be opened again".to_owned();
@@ -109,9 +130,74 @@ struct Moment<'a> {
     now: &'a Conditions,
     time: Instant,
     wait_began: Instant,
+    slow_writes_max: u32,
 }
 
 impl Moment<'_> {
+    fn of_request(&self, needs: &Needs) -> Option<Obstacle> {
+        let with_holders = &needs.partitions | &needs.of_lock_holders;
+        let of_holders = (with_holders != needs.partitions).then(|| self.of_partitions(&with_holders)).flatten();
+        greatest([
+            self.of_partitions(&needs.partitions),
+            needs.viewleaders.then(|| self.of_viewleaders()).flatten(),
+            needs.viewleaders.then(|| self.of_paths_to_leader(&needs.partitions)).flatten(),
+            needs.agreed_time.then(|| self.of_clocks()).flatten(),
+            needs.node.as_ref().and_then(|host| self.of_own_node(host, &needs.partitions)),
+            needs.front_at(self.time).and_then(|state| self.of_front(state)),
+            of_holders.map(|it| it.after("another transaction may have locked a key, and")),
+        ])
+    }
+
+    /// What holds up a transaction in these partitions. Their primaries talk to each other.
+    fn of_partitions(&self, partitions: &BTreeSet<PartitionId>) -> Option<Obstacle> {
+        let primaries = self.working_primaries(partitions);
+        let pairs = primaries.iter().flat_map(|one| primaries.range(one + 1..).map(move |other| (*one, *other)));
+        let between = pairs.map(|(one, other)| self.of_path("the primaries of a transaction", one, other));
+        greatest(partitions.iter().map(|partition| self.of_partition(partition.0 as usize)).chain(between))
+    }
+
+    /// Leaves out the primaries that must be replaced, because waiting for them is no cause.
+    fn working_primaries(&self, partitions: &BTreeSet<PartitionId>) -> BTreeSet<usize> {
+        let primary = |partition: &PartitionId| {
+            let replicas = &self.facts.placements.at(self.time)?.get(partition.0 as usize)?.replicas;
+            (*replicas.first()?).filter(|primary| can_be_primary(self.now, Some(*primary), replicas))
+        };
+        partitions.iter().filter_map(primary).collect()
+    }
+
+    /// What holds up the messages between two servers.
+    fn of_path(&self, title: &str, one: usize, other: usize) -> Option<Obstacle> {
+        let Moment { facts, now, .. } = *self;
+        let troubles = || facts.troubles(now, &[Some(one), Some(other)]);
+        if !now.reaches(one, other) {
+            return Some(Obstacle::lasting(format!("{title} could not reach each other: {}", troubles())));
+        }
+        let round_trip = delay(now.link(one, other)) + delay(now.link(other, one));
+        let what = || format!("{title} needed {} ms for a round trip: {}", round_trip.as_millis(), troubles());
+        (!round_trip.is_zero()).then(|| Obstacle { what: what(), explains_max: round_trip * self.slow_writes_max })
+    }
+
+    /// What keeps the primaries from asking the viewleaders. The best path to a possible leader counts.
+    fn of_paths_to_leader(&self, partitions: &BTreeSet<PartitionId>) -> Option<Obstacle> {
+        greatest(self.working_primaries(partitions).into_iter().map(|primary| {
+            let paths = self.possible_leaders().map(|it| self.of_path("a primary and the viewleaders", primary, it));
+            paths.min_by_key(|path| path.as_ref().map(|obstacle| obstacle.explains_max)).flatten()
+        }))
+    }
+
+    fn of_front(&self, state: FrontState) -> Option<Obstacle> {
+        let what = state.describe();
+        match state {
+            FrontState::Serving => None,
+            FrontState::Paused => Some(Obstacle::lasting(what.to_owned())),
+            // It reads the view and the users from the viewleaders. Servers with wrong clocks may refuse its certificate.
+            FrontState::Starting => greatest([
+                greatest([self.of_viewleaders(), self.of_clocks()]).map(|it| it.after(&format!("{what}, and"))),
+                Some(Obstacle { what: what.to_owned(), explains_max: FRONT_LOADED_WITHIN }),
+            ]),
+        }
+    }
+
     fn of_partition(&self, partition: usize) -> Option<Obstacle> {
         let Moment { facts, now, .. } = *self;
         let Placement { replicas, prior, .. } = facts.placements.at(self.time)?.get(partition)?;
@@ -180,14 +266,18 @@ impl Moment<'_> {
         delays.sort_unstable();
         let write = confirms_after(head).max(*delays.get(members.len() / 2)?);
         let what = || format!("{title} needed {} ms for a write: {}", write.as_millis(), facts.troubles(now, members));
-        (!write.is_zero()).then(|| Obstacle { what: what(), explains_max: write * SLOW_WRITES_MAX })
+        (!write.is_zero()).then(|| Obstacle { what: what(), explains_max: write * self.slow_writes_max })
     }
 
-    fn of_own_node(&self, host: &str) -> Option<Obstacle> {
+    fn of_own_node(&self, host: &str, partitions: &BTreeSet<PartitionId>) -> Option<Obstacle> {
         let Moment { facts, now, .. } = *self;
         let node = facts.servers.iter().position(|server| server.host == host)?;
         let is_cut_off = (0..now.servers.len()).any(|other| now.works(other) && !now.reaches(node, other));
-        let trouble = facts.trouble(now, Some(node)).filter(|_| !now.works(node) || is_cut_off)?;
+        if now.works(node) && !is_cut_off {
+            let primaries = self.working_primaries(partitions).into_iter();
+            return greatest(primaries.map(|primary| self.of_path("the client's node and a primary", node, primary)));
+        }
+        let trouble = facts.trouble(now, Some(node))?;
         Some(Obstacle::lasting(format!("the client talks to one node only: {trouble}")))
     }
 
@@ -195,7 +285,7 @@ impl Moment<'_> {
         let running = || self.now.servers.iter().filter(|server| server.life == Life::Running);
         let wrong = running().filter(|server| server.has_wrong_clock).count();
         (2 * wrong > running().count())
-            .then(|| Obstacle::lasting(format!("TTLs had no agreed time: {wrong} clocks were wrong")))
+            .then(|| Obstacle::lasting(format!("the servers had no agreed time: {wrong} clocks were wrong")))
     }
 }
 
@@ -218,147 +308,4 @@ fn delay(link: LinkState) -> Duration {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::waits::facts::{Server, Stall};
-    use types::{PartitionId, Term};
-
-    const NAMES: [&str; 7] = ["v1", "v2", "v3", "s1", "s2", "s3", "s4"];
-
-    fn slots(names: &str) -> impl Iterator<Item = usize> {
-        names.split(' ').map(|name| NAMES.iter().position(|known| *known == name).unwrap())
-    }
-
-    fn down(now: &mut Conditions, names: &str) {
-        slots(names).for_each(|slot| now.servers[slot].life = Life::Down);
-    }
-
-    fn cut(now: &mut Conditions, ones: &str, others: &str) {
-        for one in slots(ones) {
-            now.links.extend(slots(others).map(|other| ((one, other), LinkState::Cut)));
-        }
-    }
-
-    /// A cluster whose only partition is on s1, s2 and s3, with a fault during the first four seconds.
-    fn facts(zero: Instant, fault: impl FnOnce(&mut Conditions)) -> Facts {
-        let server = |name: &str| Server {
-            name: name.to_owned(),
-            is_viewleader: name.starts_with('v'),
-            host: name.to_owned(),
-            ..Server::default()
-        };
-        let mut facts = Facts { servers: NAMES.map(server).to_vec(), ..Facts::default() };
-        let mut healthy = Conditions { servers: vec![Default::default(); NAMES.len()], ..Conditions::default() };
-        healthy.servers.iter_mut().for_each(|server| server.life = Life::Running);
-        let mut faulty = healthy.clone();
-        fault(&mut faulty);
-        facts.conditions.note(zero, faulty);
-        facts.conditions.note(zero + Duration::from_secs(4), healthy);
-        let replicas = slots("s1 s2 s3").map(Some).collect();
-        facts.placements.note(zero, vec![Placement { term: Term(2), replicas, prior: Vec::new() }]);
-        facts.leaders.note(zero, 0);
-        facts
-    }
-
-    /// The causes of a wait of five seconds, and its longest time without one in milliseconds.
-    fn explained(subject: Subject, fault: impl FnOnce(&mut Conditions)) -> (String, u128) {
-        let zero = Instant::now();
-        let wait = LongWait { subject, began: zero, ended: zero + Duration::from_secs(5) };
-        let (causes, without) = explain(&facts(zero, fault), &wait);
-        (causes.into_iter().map(|cause| cause.what).collect::<Vec<_>>().join("; "), without.as_millis())
-    }
-
-    fn of_partition(fault: impl FnOnce(&mut Conditions)) -> (String, u128) {
-        explained(Subject::Partition(PartitionId(0), "key".to_owned()), fault)
-    }
-
-    /// Guards against excusing a wait only because a fault was going on.
-    #[test]
-    fn a_fault_that_leaves_a_majority_explains_nothing() {
-        let faults: [fn(&mut Conditions); 7] = [
-            |now| down(now, "s1"),
-            |now| down(now, "s1 s4 v1"),
-            |now| down(now, "s2 v1 v2 v3"),
-            |now| cut(now, "s1", "v1 v2 v3 s2 s3 s4"),
-            |now| cut(now, "s1 s2 s3", "v1 v2 v3 s4"),
-            |now| {
-                // Relays connect the replicas.
-                cut(now, "s1", "s2 s3");
-                cut(now, "s2", "s3");
-            },
-            |now| now.servers[4].fsync_delay = Duration::from_secs(1),
-        ];
-        for (number, fault) in faults.into_iter().enumerate() {
-            assert_eq!(of_partition(fault), (String::new(), 5_000), "fault {number}");
-        }
-        assert_eq!(explained(Subject::Viewleaders, |now| down(now, "v1 s1 s2")), (String::new(), 5_000));
-    }
-
-    /// Guards against blaming the cluster for a wait that it could not avoid, and against a cause that outlasts its fault.
-    #[test]
-    fn a_missing_majority_explains_a_wait_while_it_lasts() {
-        let lasted = |what: &str| (what.to_owned(), 1_000);
-        assert_eq!(
-            of_partition(|now| down(now, "s2 s3")),
-            lasted("a partition had no majority: s2 was down, s3 was down")
-        );
-        let no_leader = "the viewleaders had no majority: v1 was down, v2 was down";
-        assert_eq!(explained(Subject::Viewleaders, |now| down(now, "v1 v2")), lasted(no_leader));
-        let needed = format!("a partition needed a new term, but {no_leader}");
-        assert_eq!(of_partition(|now| down(now, "s1 v1 v2")), lasted(&needed));
-        let (split, without_ms) = of_partition(|now| cut(now, "s1 s4 v1 v2", "s2 s3 v3"));
-        assert!(split.contains("most replicas could not reach a leader") && without_ms == 1_000, "{split}");
-    }
-
-    /// Guards against a small delay that excuses a long wait.
-    #[test]
-    fn slow_disks_explain_the_time_of_ten_writes() {
-        let (what, without_ms) = of_partition(|now| {
-            slots("s2 s3").for_each(|slot| now.servers[slot].fsync_delay = Duration::from_millis(100));
-        });
-        assert!(what.starts_with("a primary needed 100 ms for a write: s2 needed 100 ms"), "{what}");
-        assert_eq!(without_ms, 4_000);
-    }
-
-    /// Guards against a replacement of the authority that excuses every wait while it lasts.
-    #[test]
-    fn retiring_an_authority_explains_a_second() {
-        let (what, without_ms) = of_partition(|now| now.retires_authority = true);
-        assert_eq!((what.starts_with("the old authority was retired"), without_ms), (true, 4_000));
-    }
-
-    /// Guards against excusing all Redis clients because one node is paused.
-    #[test]
-    fn a_paused_node_explains_only_the_waits_of_its_own_clients() {
-        let through = |host: &str| {
-            let subject = Subject::Workload { name: "redis", through: Some(host.to_owned()), overtaken: Vec::new() };
-            explained(subject, |now| now.servers[6].life = Life::Paused)
-        };
-        assert_eq!(through("s4"), ("the client talks to one node only: s4 was paused".to_owned(), 1_000));
-        assert_eq!(through("s2"), (String::new(), 5_000));
-    }
-
-    /// Guards against excusing a request that starves, or one that waits while its competitors wait too.
-    #[test]
-    fn competition_explains_a_few_seconds_and_only_while_others_succeed() {
-        let zero = Instant::now();
-        let unexplained_s = |successes: u32| {
-            let overtaken = (1..=successes).map(|number| zero + number * Duration::from_millis(100)).collect();
-            let subject = Subject::Workload { name: "bank", through: None, overtaken };
-            explain(&facts(zero, |_| {}), &LongWait { subject, began: zero, ended: zero + Duration::from_secs(8) }).1
-        };
-        assert_eq!([0, 10, 80].map(|successes| unexplained_s(successes).as_secs_f64().round()), [8.0, 7.0, 5.0]);
-    }
-
-    /// Guards against a late cause that excuses the time before it.
-    #[test]
-    fn the_time_before_a_cause_is_unexplained() {
-        let zero = Instant::now();
-        let at = |seconds| zero + Duration::from_secs(seconds);
-        let mut facts = facts(zero, |_| {});
-        facts.stalls.push(Stall { what: "the machine stood still", began: at(4), ended: at(6) });
-        let (causes, without) = explain(&facts, &LongWait { subject: Subject::Viewleaders, began: zero, ended: at(7) });
-        assert_eq!((causes.len(), causes[0].began, causes[0].ended), (1, at(4), at(6)));
-        assert_eq!(without, Duration::from_secs(4));
-    }
-}
+mod tests;
