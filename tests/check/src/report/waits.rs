@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// A client has waited for more than three seconds. Times are milliseconds since the start of the run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Wait {
-    /// A partition such as `p7`, `viewleaders`, or the name of a workload.
+    /// A partition such as `p7`, `viewleaders`, or a workload with the partitions of its request: `bank (p1 p4)`.
     pub subject: String,
     pub began_ms: u64,
     pub waited_ms: u64,
