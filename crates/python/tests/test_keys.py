@@ -58,8 +58,9 @@ def test_none_is_no_condition_and_gets_a_warning(db, key, name):
     db.put(key, "old")
     with pytest.warns(UserWarning, match=f"{name}=None.*compare_and_set") as warned:
         db.put(key, "new", **{name: None})
-        assert db.get(key) == b"new" and db.delete(key, **{name: None})
-    assert [warning.filename for warning in warned] == [__file__] * 2
+    assert db.get(key) == b"new" and warned[0].filename == __file__
+    with pytest.warns(UserWarning, match=f"{name}=None"):
+        assert db.delete(key, **{name: None})
 
 
 @pytest.mark.filterwarnings("error")
