@@ -12,6 +12,9 @@ mod server;
 pub mod status;
 pub mod storage_node;
 
+/// For tests in which the number of partitions doesn't matter. The usual 256 keep a debug build busy.
+pub const FEW_PARTITIONS: &[(&str, &str)] = &[("DHT_PARTITIONS", "16")];
+
 /// Whether to use more time and more data: `RINGLEADER_LONG_TESTS=1`.
 pub fn is_long_run() -> bool {
     std::env::var_os("RINGLEADER_LONG_TESTS").is_some()

@@ -1,7 +1,7 @@
 //! Addresses for processes that tests start on their own.
 
 use anyhow::Result;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU16, Ordering};
 
@@ -18,6 +18,8 @@ pub fn free_address() -> Result<String> {
     let free = (0..width).find_map(|_| {
         let turn = u32::from(NEXT.fetch_add(1, Ordering::Relaxed)).wrapping_add(std::process::id().wrapping_mul(97));
         let port = PORTS.start + u16::try_from(turn % u32::from(width)).ok()?;
+        // Tests in other processes do the same, so holding the UDP port keeps them away from the TCP port.
+        Box::leak(Box::new(UdpSocket::bind(("127.0.0.1", port)).ok()?));
         TcpListener::bind(("127.0.0.1", port)).ok()?.local_addr().ok()
     });
     Ok(free.ok_or_else(|| anyhow::anyhow!("no port of {PORTS:?} is free"))?.to_string())

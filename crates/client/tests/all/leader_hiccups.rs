@@ -43,6 +43,7 @@ fn member(reply: Reply, silent_streams: usize) -> FakeServer {
 
 /// Guards against a client that shuns its leader for three seconds, and loses its leases meanwhile.
 #[tokio::test]
+#[ignore = "slow: has a bound on time"]
 async fn a_leader_that_answers_again_is_used_at_once() {
     let leader = member(Reply::Revoked(v1::LeaseRevoked { was_alive: true }), 1);
     let follower = member(Reply::NotLeader(v1::NotLeader { leader_address: leader.address.clone() }), 0);

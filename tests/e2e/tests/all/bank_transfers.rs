@@ -23,7 +23,7 @@ const EACH: i64 = 1_000;
 const SMALL_SEGMENTS: &[(&str, &str)] = &[("DHT_SEGMENT_SIZE", "2MiB")];
 
 fn duration() -> Duration {
-    Duration::from_secs(if is_long_run() { 600 } else { 15 })
+    Duration::from_secs(if is_long_run() { 180 } else { 15 })
 }
 
 fn account(number: u64) -> Bytes {

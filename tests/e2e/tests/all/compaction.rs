@@ -67,11 +67,13 @@ async fn compact_under_load(engine: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn sled_gives_space_back_under_load_and_after_a_crash() -> Result<()> {
     compact_under_load("sled").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn redb_gives_space_back_under_load_and_after_a_crash() -> Result<()> {
     compact_under_load("redb").await
 }

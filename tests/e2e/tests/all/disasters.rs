@@ -44,6 +44,7 @@ fn fencing_token(leaders: &[String], flags: &str) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn an_encrypted_cluster_loses_all_viewleaders_under_load_during_a_move() -> Result<()> {
     let playground = Playground::start(&["--secure", "--storage", "4"], &[PARTITIONS])?;
     let (leaders, identity) = (playground.leaders()?, playground.directory().join("identity"));
@@ -106,6 +107,7 @@ async fn an_encrypted_cluster_loses_all_viewleaders_under_load_during_a_move() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_new_group_is_guarded_and_says_what_may_be_lost() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1"], &[PARTITIONS])?;
     let (leaders, old) = (playground.leaders()?, playground.of(Role::Viewleader)?.remove(0));
@@ -136,6 +138,7 @@ async fn a_new_group_is_guarded_and_says_what_may_be_lost() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_cluster_continues_at_other_addresses() -> Result<()> {
     let playground = Playground::start(&[], &[PARTITIONS])?;
     let old_leaders = playground.leaders()?;

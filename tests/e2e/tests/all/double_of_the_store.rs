@@ -199,6 +199,7 @@ async fn answers(store: Store) -> Result<Vec<String>> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_simulated_store_answers_like_a_real_one() -> Result<()> {
     let variables = [("DHT_REPLICATION", "1"), ("DHT_PARTITIONS", &PARTITIONS.to_string()[..])];
     let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &variables)?;

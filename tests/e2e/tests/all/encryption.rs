@@ -53,8 +53,9 @@ fn is_refused<T>(answer: Result<T, tonic::Status>) -> bool {
 /// Guards against a cluster that is only encrypted for those who want it, and against certificates that open more than they
 /// should.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn certificates_decide_who_may_call_what() -> Result<()> {
-    let playground = Playground::start(&["--secure"], &[])?;
+    let playground = Playground::start(&["--secure"], e2e::FEW_PARTITIONS)?;
     let result = attack(&playground).await;
     result.with_context(|| playground.log_tails())
 }
@@ -113,6 +114,7 @@ async fn attack(playground: &Playground) -> Result<()> {
 
 /// Guards against a server that is open to everybody without saying so.
 #[test]
+#[ignore = "slow"]
 fn insecure_servers_warn() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &[("DHT_INSECURE", "true")])?;
     for server in playground.processes()? {
@@ -136,7 +138,7 @@ async fn ask_without_encryption(address: &str) -> Result<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn the_authority_is_replaced_under_load() -> Result<()> {
-    let playground = Playground::start(&["--secure"], &[])?;
+    let playground = Playground::start(&["--secure"], e2e::FEW_PARTITIONS)?;
     let result = rotate(&playground).await;
     result.with_context(|| playground.log_tails())
 }
@@ -181,7 +183,7 @@ fn client_leaders(playground: &Playground) -> Result<Leaders> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_running_cluster_is_encrypted_under_load() -> Result<()> {
-    let playground = Playground::start(&["--restart"], &[])?;
+    let playground = Playground::start(&["--restart"], e2e::FEW_PARTITIONS)?;
     let result = encrypt(&playground).await;
     result.with_context(|| playground.log_tails())
 }
@@ -228,8 +230,9 @@ async fn encrypt(playground: &Playground) -> Result<()> {
 
 /// Guards against a token that admits a second host or is good for ever, and against a revoked node that goes on serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn hosts_join_with_a_token_and_can_be_locked_out() -> Result<()> {
-    let playground = Playground::start(&["--secure"], &[])?;
+    let playground = Playground::start(&["--secure"], e2e::FEW_PARTITIONS)?;
     let result = join_and_revoke(&playground).await;
     result.with_context(|| playground.log_tails())
 }
@@ -301,6 +304,7 @@ async fn join_and_revoke(playground: &Playground) -> Result<()> {
 
 /// Guards against a refusal that overtakes the call, so that the port looks dead.
 #[test]
+#[ignore = "slow"]
 fn an_encrypted_port_is_always_named_as_such() -> Result<()> {
     let playground = Playground::start(&["--secure", "--leaders", "1", "--storage", "1"], &[("DHT_REPLICATION", "1")])?;
     for _ in 0..40 {

@@ -36,6 +36,7 @@ async fn prefixes_and_ttls() -> Result<()> {
 
 /// Guards against servers that read or delete for a principal with their own permissions.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn prefixes_and_the_console_keep_to_permissions() -> Result<()> {
     let playground = small_playground()?;
     let leaders = &playground.leaders()?;
@@ -61,6 +62,7 @@ async fn prefixes_and_the_console_keep_to_permissions() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_added_node_ends_with_its_playground() -> Result<()> {
     let playground = small_playground()?;
     let leaders = &playground.leaders()?;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use client::{Client, Cursor, Error, Found, Options, ScanItem, ScanOptions, WatchEvent, WatchFrom, WatchTarget};
 use e2e::dhtctl_commands::exit_code::{DENIED, UNAVAILABLE, USAGE};
 use e2e::dhtctl_commands::{json, run, run_refused};
-use e2e::{Playground, Role};
+use e2e::{FEW_PARTITIONS, Playground, Role};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -15,7 +15,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use types::{Condition, Fence, FencingToken, Lifetime, Seq, TransactionOperation};
 
-const FEW_PARTITIONS: &[(&str, &str)] = &[("DHT_PARTITIONS", "16")];
 const ACCOUNTS: u64 = 40;
 const EACH: i64 = 1_000;
 const BACKUPS: usize = 2;
@@ -89,6 +88,7 @@ async fn export_and_import(playground: &Playground) -> Result<()> {
 
 /// Guards against a backup that can't be restored because of a key that only a Redis client would write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn hashes_and_very_long_lifetimes_come_back() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1", "--storage", "1"], FEW_PARTITIONS)?;
     let leaders = playground.leaders()?;

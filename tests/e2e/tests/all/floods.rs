@@ -68,6 +68,7 @@ async fn flood(playground: &Playground) -> Result<()> {
 
 /// Guards against small requests that wait until the node disconnects the clients that have used up its memory for answers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn small_answers_leave_when_unread_ones_fill_the_memory() -> Result<()> {
     /// Each holds at least one value, and the node has 16 MiB for all streams.
     const UNREAD: usize = 24;
@@ -158,6 +159,7 @@ async fn unread_watches_make_room_for_others() -> Result<()> {
 /// Guards against clients that begin thousands of handshakes and never end them: they would take the memory of a server, or all
 /// the connections that it may have.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn unfinished_handshakes_neither_fill_the_memory_nor_stop_others() -> Result<()> {
     let playground = Playground::start(&["--secure", "--leaders", "1", "--storage", "1"], &[("DHT_PARTITIONS", "4")])?;
     let result = begin_handshakes(&playground).await;

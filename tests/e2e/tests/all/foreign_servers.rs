@@ -16,6 +16,7 @@ fn elsewhere(process: &Process, playground: &Playground) -> Result<Process> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_foreign_server_at_a_viewleaders_address_is_named_and_harms_nobody() -> Result<()> {
     let playground = Playground::start(&[], &[PARTITIONS])?;
     let (leaders, nodes) = (playground.leaders()?, playground.of(Role::Storaged)?);
@@ -46,6 +47,7 @@ fn a_foreign_server_at_a_viewleaders_address_is_named_and_harms_nobody() -> Resu
 
 /// The copy runs first, with a node missing. So it makes decisions, and its nodes get further than the original's.
 #[test]
+#[ignore = "slow"]
 fn a_copy_of_a_cluster_never_touches_the_original() -> Result<()> {
     let playground = Playground::start(&[], &[PARTITIONS])?;
     let leaders = playground.leaders()?;

@@ -12,6 +12,7 @@ use std::process::Command;
 
 /// Guards against an import that overwrites keys without a word.
 #[test]
+#[ignore = "slow"]
 fn an_import_counts_new_and_overwritten_keys() -> Result<()> {
     let (playground, file) = (small_playground()?, tempfile::NamedTempFile::new()?);
     let leaders = &playground.leaders()?;

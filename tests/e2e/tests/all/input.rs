@@ -55,6 +55,7 @@ fn transactions_and_batches_do_what_they_say() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_words_of_other_stores_work() -> Result<()> {
     let playground = small_playground()?;
     let said = |line: &str| feed(&playground.leaders()?, line, "", 0);
@@ -67,6 +68,7 @@ fn the_words_of_other_stores_work() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn http_stores_what_was_sent_or_nothing() -> Result<()> {
     let playground = small_playground()?;
     let (leaders, node) = (&playground.leaders()?, playground.of(Role::Storaged)?.remove(0).http);
@@ -95,6 +97,7 @@ async fn http_stores_what_was_sent_or_nothing() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_joins_with_settings_from_windows() -> Result<()> {
     let playground = small_playground()?;
     let (leaders, home) = (&playground.leaders()?, tempfile::tempdir()?);

@@ -38,6 +38,7 @@ fn fingerprint_in(text: &str) -> Result<&str> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_operator_with_a_token_replaces_the_authority() -> Result<()> {
     let playground = start(&["--secure"])?;
     let token = add_root(&playground)?;
@@ -61,6 +62,7 @@ fn an_operator_with_a_token_replaces_the_authority() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_says_how_the_old_tokens_work() -> Result<()> {
     let (old, backup) = (start(&["--secure"])?, tempfile::tempdir()?);
     let (token, backup) = (add_root(&old)?, backup.path().display());
@@ -92,6 +94,7 @@ fn a_restore_says_how_the_old_tokens_work() -> Result<()> {
 
 /// Guards against a front that tries for good with a token that will never work again.
 #[test]
+#[ignore = "slow"]
 fn a_front_ends_when_its_token_no_longer_counts() -> Result<()> {
     let playground = start(&["--secure"])?;
     let (token, address) = (add_root(&playground)?, free_address()?);

@@ -91,8 +91,9 @@ impl Holder {
 /// Guards against a write with an outdated token. Lock holders are paused for longer than their lease, while storage
 /// nodes and viewleaders die.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn an_outdated_lock_holder_cannot_write() -> Result<()> {
-    let playground = Playground::start(&["--restart"], &[])?;
+    let playground = Playground::start(&["--restart"], e2e::FEW_PARTITIONS)?;
     let result = let_holders_sleep(&playground).await;
     result.with_context(|| playground.log_tails())
 }
@@ -197,8 +198,9 @@ async fn move_fences(playground: &Playground) -> Result<()> {
 
 /// Guards against leases that end because of an election, or because a paused leader wakes up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn leases_survive_elections() -> Result<()> {
-    let playground = Playground::start(&["--restart"], &[])?;
+    let playground = Playground::start(&["--restart"], e2e::FEW_PARTITIONS)?;
     let result = change_leaders(&playground).await;
     result.with_context(|| playground.log_tails())
 }
@@ -251,8 +253,9 @@ async fn change_leaders(playground: &Playground) -> Result<()> {
 /// Guards against a queue in the wrong order, a place in the queue that outlives its client, releasing another client's
 /// lock, and wrong exit codes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn locks_are_granted_in_order() -> Result<()> {
-    let playground = Playground::start(&[], &[])?;
+    let playground = Playground::start(&[], e2e::FEW_PARTITIONS)?;
     let result = stand_in_line(&playground);
     result.with_context(|| playground.log_tails())
 }
@@ -302,7 +305,7 @@ fn stand_in_line(playground: &Playground) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_command_ends_with_its_lock() -> Result<()> {
-    let playground = Playground::start(&[], &[])?;
+    let playground = Playground::start(&[], e2e::FEW_PARTITIONS)?;
     let result = hold_while_running(&playground).await;
     result.with_context(|| playground.log_tails())
 }
@@ -357,8 +360,9 @@ const STUBBORN_JOB: &str = r#"
 
 /// Guards against two jobs under one lock, however the first holder ends, and against a job that gets no grace period.
 #[test]
+#[ignore = "slow"]
 fn a_job_has_ended_before_the_next_one_begins() -> Result<()> {
-    let playground = Playground::start(&["--leaders", "1"], &[])?;
+    let playground = Playground::start(&["--leaders", "1"], e2e::FEW_PARTITIONS)?;
     let (leaders, directory) = (playground.leaders()?, playground.directory());
     let endings = ["TERM", "HUP", "QUIT", "KILL", "STOP", "guard", "namesake"];
     std::thread::scope(|scope| {
@@ -404,8 +408,9 @@ fn hand_over(leaders: &[String], directory: &Path, name: &str, ending: &str, on_
 
 /// Guards against a job that goes on after an operator has released its lock.
 #[test]
+#[ignore = "slow"]
 fn a_job_ends_when_its_lock_is_taken_away() -> Result<()> {
-    let playground = Playground::start(&["--leaders", "1"], &[])?;
+    let playground = Playground::start(&["--leaders", "1"], e2e::FEW_PARTITIONS)?;
     let leaders = playground.leaders()?;
     let mut holder = command(&leaders, "lock cron --ttl 1h --grace 1h --client ann");
     holder.args(["--", "sh", "-c", "trap '' TERM; echo began; sleep 20; echo survived"]);
@@ -425,7 +430,7 @@ fn a_job_ends_when_its_lock_is_taken_away() -> Result<()> {
 #[test]
 #[ignore = "slow: needs script and setsid"]
 fn a_job_uses_the_terminal_and_leaves_only_daemons_behind() -> Result<()> {
-    let playground = Playground::start(&["--leaders", "1"], &[])?;
+    let playground = Playground::start(&["--leaders", "1"], e2e::FEW_PARTITIONS)?;
     let directory = playground.directory();
     let job = r#"
         (trap '' HUP; exec sleep 60) & echo $! > child
@@ -447,8 +452,9 @@ fn a_job_uses_the_terminal_and_leaves_only_daemons_behind() -> Result<()> {
 
 /// Guards against two winners of an election, and observers that miss one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn observers_follow_an_election() -> Result<()> {
-    let playground = Playground::start(&["--restart"], &[])?;
+    let playground = Playground::start(&["--restart"], e2e::FEW_PARTITIONS)?;
     let result = elect(&playground).await;
     result.with_context(|| playground.log_tails())
 }

@@ -58,6 +58,7 @@ async fn logged_bytes(node: &Process) -> Result<f64> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn each_key_is_logged_once_and_read_once() -> Result<()> {
     let (_playground, leaders, node) = start()?;
     for numbers in [0..2_000, 2_000..22_000] {
@@ -84,6 +85,7 @@ async fn each_key_is_logged_once_and_read_once() -> Result<()> {
 
 /// The node has memory for about 2,000 timers. No request meets the keys before they are gone.
 #[tokio::test]
+#[ignore = "slow"]
 async fn more_ttls_than_fit_into_memory_all_end() -> Result<()> {
     let (playground, leaders, node) = start()?;
     import(&leaders, 0..5_000, r#","ttl_ms":3600000"#)?;

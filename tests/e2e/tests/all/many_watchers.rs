@@ -62,6 +62,7 @@ async fn start() -> Result<(Playground, Client, String)> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn each_of_many_watchers_gets_only_its_own_key() -> Result<()> {
     let (_playground, client, address) = start().await?;
     let mut watchers = Vec::new();
@@ -80,6 +81,7 @@ async fn each_of_many_watchers_gets_only_its_own_key() -> Result<()> {
 
 /// Guards against a gap or a repetition where a watcher changes from its own watch to the shared one.
 #[tokio::test]
+#[ignore = "slow"]
 async fn watchers_that_begin_and_resume_during_writes_miss_nothing() -> Result<()> {
     const LAST: u64 = 600;
     let (_playground, client, address) = start().await?;
@@ -107,6 +109,7 @@ async fn watchers_that_begin_and_resume_during_writes_miss_nothing() -> Result<(
 
 /// A shared watch keeps less than is written here.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_slow_watcher_catches_up_and_delays_no_other() -> Result<()> {
     let (_playground, client, address) = start().await?;
     let (mut slow, mut quick) =

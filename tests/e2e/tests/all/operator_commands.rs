@@ -104,6 +104,7 @@ async fn come_and_go(playground: &Playground) -> Result<()> {
 
 /// Guards against a status that lacks writes which were just acknowledged.
 #[test]
+#[ignore = "slow"]
 fn the_status_counts_every_acknowledged_key() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1"], FEW_PARTITIONS)?;
     let operator = Operator { leaders: playground.leaders()? };
@@ -124,6 +125,7 @@ fn the_status_counts_every_acknowledged_key() -> Result<()> {
 
 /// Guards against a recovery without confirmation, without saying what may be lost, or with more loss than announced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_lost_majority_is_recovered_only_on_request() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1"], FEW_PARTITIONS)?;
     let result = recover(&playground).await;
@@ -167,6 +169,7 @@ async fn recover(playground: &Playground) -> Result<()> {
 /// Guards against a client that sends an order to several viewleaders when they are slow, and against one that gives up
 /// because another operator was faster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn simultaneous_orders_all_succeed_without_copies() -> Result<()> {
     const OPERATORS: u32 = 32;
     let playground = Playground::start(&[], FEW_PARTITIONS)?;

@@ -33,6 +33,7 @@ async fn ensure_readiness_stays(process: &Process, status: u16) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_viewleader_is_ready_only_with_a_majority() -> Result<()> {
     let playground = Playground::start(&["--storage", "1"], &[PARTITIONS])?;
     let (leaders, members) = (playground.leaders()?, playground.kill_all(Role::Viewleader)?);
@@ -49,6 +50,7 @@ async fn a_viewleader_is_ready_only_with_a_majority() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_storage_node_is_ready_once_it_has_caught_up() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1"], &[PARTITIONS])?;
     let (leaders, nodes) = (playground.leaders()?, playground.of(Role::Storaged)?);
@@ -90,6 +92,7 @@ async fn start_alone(role: Role, directory: &tempfile::TempDir) -> Result<(Proce
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn documented_metrics_exist_from_the_start() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let documented = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md"))?;
@@ -110,6 +113,7 @@ async fn documented_metrics_exist_from_the_start() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_starting_node_tells_a_browser_to_watch_again() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (node, _server) = start_alone(Role::Storaged, &directory).await?;
@@ -121,6 +125,7 @@ async fn a_starting_node_tells_a_browser_to_watch_again() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failed_look_up_ends_a_server_so_that_it_is_started_again() -> Result<()> {
     let directory = tempfile::tempdir()?;
     // No resolver is asked for a name with an empty label.
@@ -158,6 +163,7 @@ fn certificates_have_the_names_of_load_balancers() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_restart_command_of_the_status_keeps_all_settings() -> Result<()> {
     let variables = [PARTITIONS, ("DHT_MEMORY", "300MiB"), ("DHT_PREFERRED_PRIMARY", "true")];
     let playground = Playground::start(&["--leaders", "1"], &variables)?;

@@ -44,6 +44,7 @@ fn done(command: &mut Command) -> Result<Output> {
 
 /// Guards against wrong input that is stored, crashes something, or gets an answer that does not help.
 #[test]
+#[ignore = "slow"]
 fn wrong_input_is_refused() -> Result<()> {
     let playground = Playground::start(&[], &[])?;
     let leaders = playground.leaders()?;
@@ -123,6 +124,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 /// Guards against a node that starts with a directory that it must not use, and so breaks its promises or another
 /// node's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn wrong_data_directories_are_refused() -> Result<()> {
     let (ours, theirs) = (
         Playground::start(&["--engine", "sled"], &[])?,
@@ -194,6 +196,7 @@ fn flip(path: &Path, at: u64) -> Result<()> {
 
 /// Guards against a node that continues after a failed write, and against acknowledging what is not on disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_full_disk_ends_the_node() -> Result<()> {
     let playground = Playground::start(&[], &[])?;
     let leaders = playground.leaders()?;

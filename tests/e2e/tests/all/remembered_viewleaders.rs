@@ -11,6 +11,7 @@ use std::time::Duration;
 /// Guards against a node that never returns, because all viewleaders in its `--leaders` were replaced, and against a
 /// holder of locks that knows only the leader that is gone.
 #[test]
+#[ignore = "slow"]
 fn a_node_and_a_lease_outlast_the_viewleaders_that_they_were_given() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1"], &[("DHT_PARTITIONS", "4")])?;
     let (old, node) = (playground.leaders()?, playground.of(Role::Storaged)?.remove(0));

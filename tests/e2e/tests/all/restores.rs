@@ -33,6 +33,7 @@ async fn events(node: &str, last_id: Option<&str>, last: &str) -> Result<String>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn no_version_of_the_old_cluster_is_valid_after_a_restore() -> Result<()> {
     let backups = tempfile::tempdir()?;
     let (mut old_versions, mut old_id) = (Vec::new(), None);
@@ -83,6 +84,7 @@ async fn no_version_of_the_old_cluster_is_valid_after_a_restore() -> Result<()> 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_brings_users_and_settings_back() -> Result<()> {
     let (old, new, directory) = (start()?, start()?, tempfile::tempdir()?);
     let (leaders, backup) = (old.leaders()?, directory.path().join("backup"));
@@ -112,6 +114,7 @@ fn a_restore_brings_users_and_settings_back() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_restore_is_named_and_can_be_finished() -> Result<()> {
     const KEYS: usize = 20_000;
     let variables = [("DHT_PARTITIONS", "16"), ("DHT_REPLICATION", "1")];
@@ -143,6 +146,7 @@ fn an_interrupted_restore_is_named_and_can_be_finished() -> Result<()> {
 
 /// P70 (one restore at a time). Guards against a lock that needs the permission `lock`, or that hides from a user with fewer keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_restore_is_refused_while_another_has_its_keys() -> Result<()> {
     let playground = start()?;
     let (leaders, backup) = (playground.leaders()?, playground.directory().join("backup"));

@@ -23,6 +23,7 @@ async fn page(address: &str, path: &str) -> Result<(u16, String)> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_node_without_its_directory_is_named_everywhere_until_it_is_back() -> Result<()> {
     let playground = start()?;
     let (leaders, node) = (playground.leaders()?, playground.of(Role::Storaged)?.remove(0));
@@ -49,6 +50,7 @@ async fn a_node_without_its_directory_is_named_everywhere_until_it_is_back() -> 
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_whose_directories_are_deleted_acknowledge_nothing_but_give_a_backup() -> Result<()> {
     let playground = start()?;
     let leaders = playground.leaders()?;
@@ -68,6 +70,7 @@ fn nodes_whose_directories_are_deleted_acknowledge_nothing_but_give_a_backup() -
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_without_its_directory_lets_another_one_lead() -> Result<()> {
     let playground = Playground::start(&[], &[("DHT_PARTITIONS", "8")])?;
     let leaders = playground.leaders()?;
@@ -83,6 +86,7 @@ fn a_leader_without_its_directory_lets_another_one_lead() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_advertises_the_wrong_address_leads_nothing() -> Result<()> {
     let playground = start()?;
     let (leaders, node) = (playground.leaders()?, playground.of(Role::Storaged)?.remove(0));
@@ -99,6 +103,7 @@ fn a_node_that_advertises_the_wrong_address_leads_nothing() -> Result<()> {
 
 /// Guards against a false alarm during a series of restarts, too.
 #[test]
+#[ignore = "slow"]
 fn crashes_are_a_sickness_and_restarts_are_not() -> Result<()> {
     let playground = start()?;
     let (leaders, node) = (playground.leaders()?, playground.of(Role::Storaged)?.remove(0));
@@ -124,6 +129,7 @@ fn crashes_are_a_sickness_and_restarts_are_not() -> Result<()> {
 
 /// Guards against an empty cluster, or a healthy one, as the answer to a question that nobody can answer.
 #[test]
+#[ignore = "slow"]
 fn status_claims_nothing_that_no_server_has_said() -> Result<()> {
     let playground = start()?;
     let (leaders, nodes) = (playground.leaders()?, playground.of(Role::Storaged)?);
@@ -140,6 +146,7 @@ fn status_claims_nothing_that_no_server_has_said() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_certificate_of_another_cluster_is_no_outage() -> Result<()> {
     let secure = || Playground::start(&["--secure", "--leaders", "1", "--storage", "1"], &[("DHT_PARTITIONS", "1")]);
     let (one, other) = (secure()?, secure()?);

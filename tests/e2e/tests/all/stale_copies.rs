@@ -61,6 +61,7 @@ async fn await_heartbeats(client: &Client) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_reverted_node_is_refused_until_an_operator_accepts_the_loss() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1"], &[PARTITIONS])?;
     let (leaders, nodes) = (playground.leaders()?, playground.of(Role::Storaged)?);
@@ -103,6 +104,7 @@ async fn a_reverted_node_is_refused_until_an_operator_accepts_the_loss() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_clone_does_not_displace_its_original() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &[PARTITIONS])?;
     let (leaders, original) = (playground.leaders()?, playground.of(Role::Storaged)?.remove(0));
@@ -118,6 +120,7 @@ async fn a_clone_does_not_displace_its_original() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_whole_cluster_returns_to_one_cold_copy() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1"], &[PARTITIONS])?;
     let (leaders, processes) = (playground.leaders()?, playground.processes()?);

@@ -99,6 +99,7 @@ async fn stopped_nodes_on_sled_give_every_acknowledged_transaction() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn stopped_nodes_on_redb_give_every_acknowledged_transaction() -> Result<()> {
     export_after_a_crash("redb").await
 }

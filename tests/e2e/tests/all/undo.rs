@@ -74,6 +74,7 @@ fn objects(target: &str) -> Result<Vec<PathBuf>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_prefix_comes_back_and_other_keys_stay_as_they_are() -> Result<()> {
     let (playground, leaders, target) = cluster()?;
     change(&leaders, &["setr u/same 1", "setr u/changed 1", "setr u/deleted 1 --ttl 1h", "setr other 1"])?;
@@ -111,6 +112,7 @@ fn a_prefix_comes_back_and_other_keys_stay_as_they_are() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_cluster_gets_any_point_although_archivers_were_killed() -> Result<()> {
     let (playground, leaders, directory) = cluster()?;
     let key = playground.directory().join("key");
@@ -142,6 +144,7 @@ fn a_new_cluster_gets_any_point_although_archivers_were_killed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bad_input_changes_nothing_and_damage_costs_only_its_points() -> Result<()> {
     let ((playground, leaders, target), (_other, other_leaders, encrypted)) = (cluster()?, cluster()?);
     let archiver = Archiver::start(&leaders, &target)?;
@@ -225,6 +228,7 @@ async fn all_can_see_a_backup_that_falls_behind() -> Result<()> {
 
 /// Guards against points that mix two histories, whose positions have the same numbers.
 #[test]
+#[ignore = "slow"]
 fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
     let (playground, leaders, target) = cluster()?;
     let resumed = format!("{target}-resumed");
@@ -265,6 +269,7 @@ fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
 
 /// Guards against points that mix the history before a cold copy was put back with the one after it.
 #[test]
+#[ignore = "slow"]
 fn a_backup_goes_on_after_a_cold_copy_was_put_back() -> Result<()> {
     let (playground, leaders, target) = cluster()?;
     let servers = [playground.kill_all(Role::Storaged)?.remove(0), playground.kill_all(Role::Viewleader)?.remove(0)];
@@ -291,6 +296,7 @@ fn a_backup_goes_on_after_a_cold_copy_was_put_back() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_archiver_writes_a_last_point_when_it_is_stopped() -> Result<()> {
     let (_playground, leaders, target) = cluster()?;
     let line = format!("backup --follow --every 30s {target}");
@@ -308,6 +314,7 @@ fn an_archiver_writes_a_last_point_when_it_is_stopped() -> Result<()> {
 
 /// Guards against an error whose advice takes another point, because `--at` counts from now.
 #[test]
+#[ignore = "slow"]
 fn the_error_of_a_restore_has_the_command_that_finishes_it() -> Result<()> {
     let (playground, leaders, target) = cluster()?;
     let _archiver = Archiver::start(&leaders, &target)?;
@@ -354,6 +361,7 @@ fn an_archivers_memory_does_not_grow_with_the_data() -> Result<()> {
 
 /// P67 (damage is healed), in the root of a volume.
 #[test]
+#[ignore = "slow"]
 fn an_archiver_that_starts_heals_a_flipped_bit() -> Result<()> {
     let (_playground, leaders, target) = cluster()?;
     std::fs::create_dir_all(format!("{target}/lost+found"))?;

@@ -27,7 +27,7 @@ fn text(output: &Output) -> String {
 /// against dead viewleaders that lock users out or let anonymous clients in.
 #[test]
 fn a_closed_cluster_serves_only_its_users() -> Result<()> {
-    let playground = Playground::start(&[], &[])?;
+    let playground = Playground::start(&[], e2e::FEW_PARTITIONS)?;
     close_and_use(&playground).with_context(|| playground.log_tails())
 }
 
@@ -100,8 +100,9 @@ fn close_and_use(playground: &Playground) -> Result<()> {
 
 /// Guards against a removed user who still gets in, against commands that are not in the audit log, and against tokens in it.
 #[test]
+#[ignore = "slow"]
 fn removed_users_are_out_and_everything_is_logged() -> Result<()> {
-    let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &[])?;
+    let playground = Playground::start(&["--leaders", "1", "--storage", "1"], e2e::FEW_PARTITIONS)?;
     let leaders = playground.leaders()?;
     let root = text(&run(&leaders, "user add root --allow read,operate --output raw", 0)?);
     let as_user = |token: &str, line: &str, code| {

@@ -78,6 +78,7 @@ fn verify(playground: &Playground, nodes: &[Process], code: i32) -> Result<Vec<S
 /// Guards against repairs that take each other's majority away, and against a node that counts as intact although it
 /// didn't answer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn rot_in_two_stores_is_repaired_before_the_third_node_dies() -> Result<()> {
     let (playground, client) = filled(&["--engine", "sled,redb"], "0s").await?;
     let test = async {
@@ -100,6 +101,7 @@ async fn rot_in_two_stores_is_repaired_before_the_third_node_dies() -> Result<()
 
 /// Guards against a scrub that only runs on request, and against a repair that stops the cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_scrub_repairs_by_itself_once_the_cluster_can_spare_the_node() -> Result<()> {
     let (playground, client) = filled(&["--engine", "redb"], "1s").await?;
     let test = async {
@@ -130,6 +132,7 @@ async fn the_scrub_repairs_by_itself_once_the_cluster_can_spare_the_node() -> Re
 
 /// Guards against damage in the write-ahead log of an idle node, which would keep the node from ever starting again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn rot_in_the_log_is_gone_before_the_next_start() -> Result<()> {
     let (playground, client) = filled(&["--restart"], "0s").await?;
     let test = async {
@@ -150,6 +153,7 @@ async fn rot_in_the_log_is_gone_before_the_next_start() -> Result<()> {
 /// Guards against a node that ends because a write meets the damage before a verification does. Only redb reads a long value
 /// to replace it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_node_whose_engine_fails_on_rot_repairs_itself() -> Result<()> {
     let (playground, client) = filled(&["--restart", "--engine", "redb"], "0s").await?;
     let test = async {

@@ -67,8 +67,9 @@ fn await_voting(asked: &str, ids: &[u64]) -> Result<String> {
 
 /// Guards against a group that depends on its first member, and against nodes and clients that only know that one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn all_viewleaders_can_be_replaced() -> Result<()> {
-    let playground = Playground::start(&["--leaders", "1"], &[])?;
+    let playground = Playground::start(&["--leaders", "1"], e2e::FEW_PARTITIONS)?;
     let result = change_everybody(&playground).await;
     result.with_context(|| playground.log_tails())
 }

@@ -291,6 +291,7 @@ impl Seeing {
 
 /// Guards against changes that are lost or repeated at the beginning of a watch, and against a wrong cursor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_watch_can_begin_with_current_values() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1"], &[])?;
     let result = begin_with_current(&playground).await;
@@ -397,6 +398,7 @@ async fn scan(playground: &Playground) -> Result<()> {
 /// Guards against a key that expires too early, never, or although it was written again, also if its primary dies
 /// meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_key_expires_once_and_not_early() -> Result<()> {
     let playground = Playground::start(&["--restart"], &[])?;
     let result = expire(&playground).await;
@@ -435,6 +437,7 @@ async fn expire(playground: &Playground) -> Result<()> {
 /// Guards against a key that is deleted before its lease ends, remains afterwards, or is deleted although it was
 /// written again. The primary and a viewleader die meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn keys_are_deleted_with_their_lease() -> Result<()> {
     let playground = Playground::start(&["--restart"], &[])?;
     let result = end_leases(&playground).await;

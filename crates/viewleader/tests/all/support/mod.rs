@@ -124,7 +124,11 @@ pub fn free_address() -> String {
     loop {
         let turn = u32::from(NEXT.fetch_add(1, Ordering::Relaxed)).wrapping_add(std::process::id().wrapping_mul(97));
         let port = PORTS.start + u16::try_from(turn % u32::from(PORTS.end - PORTS.start)).unwrap();
-        if let Ok(listener) = std::net::TcpListener::bind(("127.0.0.1", port)) {
+        // Tests in other processes do the same, so holding the UDP port keeps them away from the TCP port.
+        if let Ok(claim) = std::net::UdpSocket::bind(("127.0.0.1", port))
+            && let Ok(listener) = std::net::TcpListener::bind(("127.0.0.1", port))
+        {
+            Box::leak(Box::new(claim));
             return listener.local_addr().unwrap().to_string();
         }
     }

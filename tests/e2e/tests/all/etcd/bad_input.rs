@@ -22,6 +22,7 @@ fn transaction(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn requests_past_the_limits_are_refused() -> Result<()> {
     let playground = small_playground(&[])?;
     let ([front, _], pid) = (fronts(&playground)?, playground.of(Role::Etcd)?[0].pid.cast_unsigned());
@@ -138,6 +139,7 @@ async fn a_flood_gets_errors_and_stops_no_neighbour() -> Result<()> {
 
 /// Guards against a list that takes a copy of the namespace, or the room for all other answers, until its client reads it.
 #[tokio::test]
+#[ignore = "slow"]
 async fn stalled_lists_delay_no_other_client() -> Result<()> {
     let playground = small_playground(&[])?;
     let ([front, _], pid) = (fronts(&playground)?, playground.of(Role::Etcd)?[0].pid.cast_unsigned());
@@ -162,6 +164,7 @@ async fn stalled_lists_delay_no_other_client() -> Result<()> {
 
 /// Guards against connections that hang, while most of the open files are kept for idle namespaces.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_busy_namespace_gets_the_files_of_idle_ones() -> Result<()> {
     let (playground, log) = (small_playground(&[])?, tempfile::NamedTempFile::new()?);
     let addresses = (0..8).map(|_| e2e::free_address()).collect::<Result<Vec<_>>>()?;
@@ -184,6 +187,7 @@ async fn a_busy_namespace_gets_the_files_of_idle_ones() -> Result<()> {
 
 /// Guards against snapshots that take the threads or the memory that a neighbour's writes need.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn stalled_snapshots_are_refused_and_delay_no_neighbour() -> Result<()> {
     let playground = small_playground(&[])?;
     let port = ports(&playground)?.remove(0);

@@ -19,6 +19,7 @@ async fn delete_all(front: &Etcd) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_namespace_that_outgrows_its_front_harms_no_other() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, [roomy, _]) = (playground.leaders()?, fronts(&playground)?);

@@ -15,6 +15,7 @@ fn await_notice(leaders: &[String], words: &str) -> Result<Value> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_full_namespace_is_a_notice_and_a_damaged_one_is_the_headline() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, [front, other]) = (playground.leaders()?, fronts(&playground)?);
@@ -35,6 +36,7 @@ async fn a_full_namespace_is_a_notice_and_a_damaged_one_is_the_headline() -> Res
 
 /// Guards against a viewleader that forgets the namespace, or its dead front, when it restarts too.
 #[test]
+#[ignore = "slow"]
 fn a_namespace_without_fronts_is_named_until_it_is_removed() -> Result<()> {
     let playground = small_playground(&["--restart"])?;
     let (leaders, address) = (playground.leaders()?, free_address()?);

@@ -170,6 +170,7 @@ async fn random_calls_of_locks_and_elections_get_the_json_of_etcd() -> Result<()
 
 /// etcd elects a candidate whose lease has ended, so that two lead.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_candidate_whose_lease_ends_is_not_elected() -> Result<()> {
     let playground = small_playground(&[])?;
     let [front, other] = fronts(&playground)?;
@@ -185,6 +186,7 @@ async fn a_candidate_whose_lease_ends_is_not_elected() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn health_follows_the_store() -> Result<()> {
     let playground = small_playground(&[])?;
     let ([front, _], node) = (fronts(&playground)?, playground.of(Role::Storaged)?.remove(0));

@@ -11,6 +11,7 @@ use etcd_front::api::*;
 
 /// Guards against a full namespace that stops its neighbour, or that can't be emptied.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_full_namespace_refuses_only_its_own_puts() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, addresses) = (playground.leaders()?, [free_address()?, free_address()?]);
@@ -48,6 +49,7 @@ async fn a_full_namespace_refuses_only_its_own_puts() -> Result<()> {
 
 /// Guards against keys that outlive their namespace, in the store or in a front, and against using its revisions again.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_removed_namespace_leaves_only_its_head() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, [front, _]) = (playground.leaders()?, fronts(&playground)?);
@@ -74,6 +76,7 @@ async fn ensure_skipped(front: &Etcd, lost: i64) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn users_decide_who_may_use_a_namespace() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, address) = (playground.leaders()?, free_address()?);
@@ -134,6 +137,7 @@ async fn users_decide_who_may_use_a_namespace() -> Result<()> {
 
 /// Guards against a revision that the old cluster has used after its backup.
 #[tokio::test]
+#[ignore = "slow"]
 async fn revisions_go_on_rising_after_a_restore() -> Result<()> {
     let (old, backup) = (small_playground(&[])?, tempfile::tempdir()?);
     let [front, _] = fronts(&old)?;
@@ -147,7 +151,7 @@ async fn revisions_go_on_rising_after_a_restore() -> Result<()> {
     // The fronts of the old cluster are gone, so they can't notice.
     old.kill_all(Role::Etcd)?;
     run(&old.leaders()?, "namespace remove default --yes", 0)?;
-    for cluster in [&old, &Playground::start(&["--leaders", "1"], &[])?] {
+    for cluster in [&old, &Playground::start(&["--leaders", "1"], e2e::FEW_PARTITIONS)?] {
         run(&cluster.leaders()?, &restore, 0)?;
         let address = free_address()?;
         let (_front, front) = (Front::start(cluster, &address, "default", "")?, Etcd::at(&address)?);

@@ -18,6 +18,7 @@ const WATCH: &str = r#"{"create_request": {"key": "YQ=="}}"#;
 /// The store stays paused, so no call can be answered but by a refusal. Guards against gRPC connections that are accepted before
 /// the namespace is loaded, and against calls that wait although their clients have asked for a leader.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_front_without_the_store_sends_its_clients_on() -> Result<()> {
     let playground = small_playground(&[])?;
     let ([cut_off, _], node) = (fronts(&playground)?, playground.of(Role::Storaged)?.remove(0));

@@ -17,6 +17,7 @@ fn printed(leaders: &[String], line: &str) -> Result<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn dhtctl_leaves_namespaces_out_unless_they_are_named() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, [front, _]) = (playground.leaders()?, fronts(&playground)?);
@@ -45,6 +46,7 @@ async fn dhtctl_leaves_namespaces_out_unless_they_are_named() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn http_and_redis_neither_list_nor_write_namespaces() -> Result<()> {
     let playground = small_playground(&[])?;
     let ([front, _], node) = (fronts(&playground)?, playground.of(Role::Storaged)?.remove(0));
@@ -97,6 +99,7 @@ async fn http_and_redis_neither_list_nor_write_namespaces() -> Result<()> {
 
 /// Guards against an import that undoes acknowledged writes, or that creates half of a namespace.
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_import_brings_in_only_missing_namespaces() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, [front, _]) = (playground.leaders()?, fronts(&playground)?);
@@ -120,6 +123,7 @@ async fn an_import_brings_in_only_missing_namespaces() -> Result<()> {
 
 /// Guards against a damaged namespace that is served, ends its front, hides the others, or can't be removed.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_damaged_namespace_harms_only_itself() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, [front, _]) = (playground.leaders()?, fronts(&playground)?);

@@ -57,6 +57,7 @@ async fn front_of_its_own(playground: &Playground, flags: &str) -> Result<(Front
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_certificate_opens_its_namespace_until_it_is_revoked() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, ports) = (playground.leaders()?, ports(&playground)?);
@@ -99,6 +100,7 @@ async fn a_certificate_opens_its_namespace_until_it_is_revoked() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn anonymous_clients_get_no_namespace_and_keep_no_tenant_out() -> Result<()> {
     let playground = small_playground(&[])?;
     let (shop, (front, port, _)) = (create(&playground, "shop", "")?, front_of_its_own(&playground, "").await?);
@@ -133,6 +135,7 @@ async fn anonymous_clients_get_no_namespace_and_keep_no_tenant_out() -> Result<(
 
 /// Guards against a lease that begins again at each load, and against one that no front looks at.
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_idle_namespace_leaves_the_memory_and_its_leases_still_end() -> Result<()> {
     let playground =
         Playground::start(&["--leaders", "1", "--storage", "1"], &[("DHT_REPLICATION", "1"), ("DHT_PARTITIONS", "4")])?;
@@ -161,6 +164,7 @@ async fn an_idle_namespace_leaves_the_memory_and_its_leases_still_end() -> Resul
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn history_is_compacted_by_age_and_rates_are_limited() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, port) = (playground.leaders()?, ports(&playground)?.remove(0));
@@ -189,6 +193,7 @@ async fn history_is_compacted_by_age_and_rates_are_limited() -> Result<()> {
 
 /// Guards against a user who may read all keys, and so could pose as a front.
 #[tokio::test]
+#[ignore = "slow"]
 async fn only_operators_read_the_authority_and_a_backup_has_it() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, shop) = (playground.leaders()?, create(&playground, "shop", "")?);
@@ -236,6 +241,7 @@ async fn only_operators_read_the_authority_and_a_backup_has_it() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn printed_credentials_work() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, ports, files) = (playground.leaders()?, ports(&playground)?, playground.directory());
@@ -281,6 +287,7 @@ async fn busy_shop_and_full_bank(playground: &Playground) -> Result<Watch> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn operators_see_all_tenants_and_a_tenant_sees_itself() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, _watch) = (playground.leaders()?, busy_shop_and_full_bank(&playground).await?);

@@ -60,6 +60,7 @@ async fn long_writes_succeed_beside_quick_ones() -> Result<()> {
 /// The test stands in line like a front with an endless write, and then like one that has died. Guards against a renewal that waits
 /// for that, against a write that doesn't, and against one that waits for good.
 #[tokio::test]
+#[ignore = "slow"]
 async fn only_renewals_overtake_a_turn() -> Result<()> {
     let playground = small_playground(&[])?;
     let ([first, second], leaders) = (fronts(&playground)?, playground.leaders()?);

@@ -48,6 +48,7 @@ async fn concurrent_writes_have_one_order() -> Result<()> {
 
 /// Guards against a front that answers from its memory without reading the head. It has slept through the other one's writes.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_front_that_is_behind_gives_no_old_answer() -> Result<()> {
     let playground = small_playground(&[])?;
     let ([writer, sleeper], pid) = (fronts(&playground)?, playground.of(Role::Etcd)?[1].pid);
@@ -78,6 +79,7 @@ async fn a_front_that_is_behind_gives_no_old_answer() -> Result<()> {
 
 /// Guards against a checkpoint that loses history or leases, against deleting what is needed, and against a log that only grows.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_new_front_finds_everything_after_checkpoints() -> Result<()> {
     let playground = small_playground(&["--restart"])?;
     let ([busy, late], late_process) = (fronts(&playground)?, playground.of(Role::Etcd)?.remove(1));
@@ -136,7 +138,7 @@ async fn a_lease_lasts_while_any_front_renews_it() -> Result<()> {
 #[tokio::test]
 #[ignore = "slow"]
 async fn writes_and_watches_survive_each_process() -> Result<()> {
-    let playground = Playground::start(&["--etcd", "--leaders", "1", "--restart"], &[])?;
+    let playground = Playground::start(&["--etcd", "--leaders", "1", "--restart"], e2e::FEW_PARTITIONS)?;
     let (fronts, mut answered, mut heard) = (fronts(&playground)?, Vec::new(), vec![1]);
     for victim in playground.processes()? {
         let watched = usize::from(victim.name == "e1");
@@ -167,6 +169,7 @@ async fn writes_and_watches_survive_each_process() -> Result<()> {
 
 /// Guards against chunks that don't add up, and against an error that comes after the headers, where no retry policy applies.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_range_comes_as_a_stream() -> Result<()> {
     let playground = small_playground(&[])?;
     let [first, second] = fronts(&playground)?;

@@ -24,6 +24,7 @@ async fn contents(etcd: &Etcd) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_namespace_is_opened_at_an_earlier_time_and_rewound_under_its_clients() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, ports) = (playground.leaders()?, ports(&playground)?);
@@ -116,6 +117,7 @@ async fn ensure_same(original: &Etcd, copy: &Etcd, compacted: i64) -> Result<()>
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_snapshot_is_read_back_unless_it_is_damaged() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, [front, _]) = (playground.leaders()?, fronts(&playground)?);

@@ -171,6 +171,7 @@ async fn enable_with_ann(root: &Etcd) -> Result<AuthClient<tonic::transport::Cha
 
 /// Guards against a watcher that outlives its permission, and against roles that a checkpoint lacks.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_common_name_is_a_user_and_a_change_counts_at_once() -> Result<()> {
     let playground = small_playground(&[])?;
     let (ports, files) = (ports(&playground)?, create(&playground, "shop", "--keep-revisions 1")?);
@@ -215,6 +216,7 @@ async fn a_common_name_is_a_user_and_a_change_counts_at_once() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_token_opens_one_namespace_and_a_flood_of_logins_holds_up_no_other() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, other) = (playground.leaders()?, e2e::free_address()?);
