@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Qualifies a release: runs each suite of long.sh once, and writes a row for each into docs/qualification.md.
 
-It goes on after a suite has failed. Start it again after an interruption: it skips the suites that the present code has passed.
-The logs are in target/qualification.
+It goes on after a suite has failed. Start it again after an interruption: it skips each suite that has passed, unless
+its own inputs have changed since (suite_inputs.py). The logs are in target/qualification, and those of failures stay there.
 """
 
 import argparse
@@ -11,37 +11,42 @@ import subprocess
 import sys
 import time
 from dataclasses import astuple, dataclass, replace
-from pathlib import Path
 
-TOP = Path(__file__).resolve().parent.parent
+from suite_inputs import TOP, commands_of, paths_of
+
 REPORT = "docs/qualification.md"
 # Committing a report doesn't change what was tested.
-ALL_BUT_REPORTS = [".", f":!{REPORT}", ":!docs/benchmarks.md"]
+NO_REPORTS = [f":!{REPORT}", ":!docs/benchmarks.md"]
+ALL_BUT_REPORTS = [".", *NO_REPORTS]
+SCRIPT = "tests/long.sh"
 PASSED, NOT_RUN = "passed", "not run"
 # Lines of a log that say how much was tried.
 FIGURES = [
     r"^\d+ seeds(?:, \d+ simulated hours|(?= in ))",
     r"^\d+ worlds to their end and \d+ in part, \d+ states",
+    r"^\d+ steps of random walks",
     r"^\d+ of \d+ bugs caught",
     r"(?<=^held: )\d+ operations during \d+ faults",
     r"\d+ requests got the same replies",
     r"^\d+ writes, all read back",
     r"(?<=^it holds: )\d+ points",
 ]
-# Parts of a log that say what failed, and how to repeat it. The report keeps them, because the next run replaces the log.
+# Parts of a log that say what failed, and how to repeat it.
 FAILURES = [
     r"^(?:VIOLATED|NO FAULT|LOW LOAD|UNDECIDED): [^;|\n]+",
-    r"(?<=^test )\S+(?= \.\.\. FAILED)",
+    r"(?:(?<=^test )|(?<=^    test ))\S+(?= \.\.\. FAILED)",
     r"(?<=^FAILED )\S+",
-    r"^seed \d+(?= violated| panicked| \(\S+\) violated)",
+    r"(?<=^not caught: ).+",
+    r"^seed \d+(?= violated| panicked| has failed| has panicked| \(\S+\) violated)",
     r"--seed \d+",
 ]
 FAILURES_MAX = 4
-# The summaries of cargo and of pytest.
-TESTS = re.compile(r"^(?:test result: ok\. |=* ?)(\d+) passed", re.MULTILINE)
+# The summaries of cargo, nextest and pytest.
+TESTS = re.compile(r"^(?:test result: ok\. | +Summary .* run: |=* ?)(\d+) passed", re.MULTILINE)
 HEADER = """# Qualification
 
-`tests/qualify.py` writes this page. It runs [each kind of test](testing.md) at length, and takes several hours on two cores.
+`tests/qualify.py` writes this page. It runs [each kind of test](testing.md) at length. A result counts until one of the files
+that [its suite depends on](../tests/suite_inputs.py) changes.
 
 {verdict}
 
@@ -62,7 +67,11 @@ class Row:
         return self.result.split(":")[0] == PASSED
 
     def is_current(self) -> bool:
-        return bool(self.commit) and is_same_code(self.commit)
+        """Whether the suite would test the same files in the same way now."""
+        if not self.commit or git("diff", "--quiet", self.commit, "--", *paths_of(self.suite), *NO_REPORTS).returncode != 0:
+            return False
+        then, now = git("show", f"{self.commit}:{SCRIPT}").stdout, (TOP / SCRIPT).read_text()
+        return commands_of(self.suite, then) == commands_of(self.suite, now)
 
 
 def git(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -81,7 +90,7 @@ def committed_head() -> str:
 
 def read_rows() -> dict[str, Row]:
     """A row for each suite, with its last result."""
-    listed = subprocess.check_output([TOP / "tests/long.sh", "--list"], text=True)
+    listed = subprocess.check_output([TOP / SCRIPT, "--list"], text=True)
     rows = {suite: Row(suite, tries) for suite, tries in (line.split("\t") for line in listed.splitlines())}
     page = TOP / REPORT
     for line in page.read_text().splitlines() if page.exists() else []:
@@ -92,16 +101,17 @@ def read_rows() -> dict[str, Row]:
 
 
 def verdict(rows: dict[str, Row]) -> str:
-    passed = [row for row in rows.values() if row.has_passed()]
-    current = sum(row.is_current() for row in passed)
     head = git("log", "-1", "--format=%h", "--abbrev=8", "--", *ALL_BUT_REPORTS).stdout.strip()
-    state = "Qualified" if current == len(rows) else "Not qualified"
-    text = f"**{state}: {current} of {len(rows)} suites have passed on the code of commit `{head}`.**"
-    if earlier := len(passed) - current:
-        text += f" {earlier} have passed only on earlier code."
-    if missing := len(rows) - len(passed):
-        text += f" {missing} have failed, or have not run."
-    return text
+    current = [suite for suite, row in rows.items() if row.has_passed() and row.is_current()]
+    if len(current) == len(rows):
+        return f"**All {len(rows)} suites have passed on the code of commit `{head}`.**"
+    others = {
+        "Passed on earlier code, at the commit in the table": [suite for suite, row in rows.items() if row.has_passed() and suite not in current],
+        "Failed, or incomplete": [suite for suite, row in rows.items() if not row.has_passed() and row.result != NOT_RUN],
+        "Not run": [suite for suite, row in rows.items() if row.result == NOT_RUN],
+    }
+    lines = [f"- {what}: {', '.join(suites)}." for what, suites in ({"Passed on that code": current} | others).items() if suites]
+    return f"**{len(current)} of {len(rows)} suites have passed on the code of commit `{head}`.**\n\n" + "\n".join(lines)
 
 
 def report(changed: list[Row]) -> None:
@@ -128,9 +138,13 @@ def run(row: Row, commit: str) -> Row:
     path.parent.mkdir(parents=True, exist_ok=True)
     began = time.monotonic()
     with path.open("w") as log:
-        ended = subprocess.run([TOP / "tests/long.sh", row.suite], stdin=subprocess.DEVNULL, stdout=log, stderr=log, check=False)
+        ended = subprocess.run([TOP / SCRIPT, row.suite], stdin=subprocess.DEVNULL, stdout=log, stderr=log, check=False)
     minutes = max(1, round((time.monotonic() - began) / 60))
-    return replace(row, commit=commit, minutes=str(minutes), result=judge(ended.returncode, path.read_text(errors="replace")))
+    result = judge(ended.returncode, path.read_text(errors="replace"))
+    if ended.returncode != 0:
+        kept = path.rename(path.with_name(f"{row.suite}-failed-{time.strftime('%Y%m%d-%H%M%S')}.log"))
+        print(f"({kept.relative_to(TOP)}) ", end="")
+    return replace(row, commit=commit, minutes=str(minutes), result=result)
 
 
 def main() -> int:
