@@ -58,6 +58,8 @@ pub struct Reference {
 pub enum Catcher {
     /// `seeds`, `seeds of SCENARIO`: the simulator.
     Seeds { scenario: Option<String> },
+    /// `seeds of backup`, `seeds of fronts`: the simulator of services.
+    ServiceSeeds { subject: String },
     /// `world NAME`: the model checker.
     World { name: String },
     /// `test PACKAGE TARGET FILTER`: a package's own tests. `TARGET` is `lib` for unit tests.
@@ -71,6 +73,7 @@ impl FromStr for Catcher {
         let words: Vec<&str> = text.split_whitespace().collect();
         Ok(match words[..] {
             ["seeds"] => Catcher::Seeds { scenario: None },
+            ["seeds", "of", subject @ ("backup" | "fronts")] => Catcher::ServiceSeeds { subject: subject.into() },
             ["seeds", "of", scenario] => Catcher::Seeds { scenario: Some(scenario.into()) },
             ["world", name] => Catcher::World { name: name.into() },
             ["test", package, target] => {
@@ -100,6 +103,7 @@ impl fmt::Display for Catcher {
         match self {
             Catcher::Seeds { scenario: None } => write!(f, "seeds"),
             Catcher::Seeds { scenario: Some(scenario) } => write!(f, "seeds of {scenario}"),
+            Catcher::ServiceSeeds { subject } => write!(f, "seeds of {subject}"),
             Catcher::World { name } => write!(f, "world {name}"),
             Catcher::Test { package, target, filter } => write!(f, "test {package} {target} {filter}").map(|()| ()),
         }

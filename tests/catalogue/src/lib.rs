@@ -8,6 +8,7 @@
 //! the simulator, the model, and the tests of the crates.
 
 pub mod bug;
+pub mod last_seeds;
 pub mod run;
 pub mod scratch;
 pub mod switches;

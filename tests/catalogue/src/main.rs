@@ -1,8 +1,9 @@
 //! `catalogue`: switches on each bug and shows which test catches it.
 #![allow(clippy::print_stdout, reason = "a command-line program's output")]
 
-use anyhow::{Context, Result};
-use catalogue::run::{self, Programs};
+use anyhow::{Context, Result, ensure};
+use catalogue::last_seeds::LastSeeds;
+use catalogue::run::{self, Caught, Programs};
 use catalogue::{Bug, Catalogue, Catcher, scratch, table, workspace};
 use clap::Parser;
 use std::collections::BTreeSet;
@@ -20,6 +21,12 @@ struct Arguments {
     /// Run only bugs whose names contain one of these texts.
     #[arg(long, value_name = "TEXT,…", value_delimiter = ',', default_value = "")]
     only: Vec<String>,
+    /// Run only the tests in `caught_by` that begin with one of these texts, such as `seeds` or `test wal`.
+    #[arg(long, value_name = "TEXT,…", value_delimiter = ',', default_value = "")]
+    by: Vec<String>,
+    /// Write down the seeds that catch the bugs, so that the next run tries them first.
+    #[arg(long)]
+    update_seeds: bool,
     /// Write the table of the README and run nothing.
     #[arg(long)]
     update_readme: bool,
@@ -37,8 +44,12 @@ fn main() -> Result<ExitCode> {
         std::fs::write(path, page)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let bugs: Vec<&Bug> =
-        catalogue.bugs.iter().filter(|bug| arguments.only.iter().any(|text| bug.name.contains(text))).collect();
+    let runs: Vec<(&Bug, &Catcher)> = (catalogue.bugs.iter())
+        .filter(|bug| arguments.only.iter().any(|text| bug.name.contains(text)))
+        .flat_map(|bug| bug.caught_by.iter().map(move |test| (bug, test)))
+        .filter(|(_, test)| arguments.by.iter().any(|text| test.to_string().starts_with(text)))
+        .collect();
+    ensure!(!runs.is_empty(), "no bug matches --only and --by; README.md lists the bugs");
     let target = target_directory()?;
     let copy = target.join("catalogue/source");
     scratch::update(&catalogue, workspace(), &copy)?;
@@ -47,14 +58,14 @@ fn main() -> Result<ExitCode> {
         println!("all {} bugs compile", catalogue.bugs.len());
         return Ok(ExitCode::SUCCESS);
     }
-    let programs = Programs::build(&copy, &target, bugs.iter().flat_map(|bug| &bug.caught_by))?;
+    let programs = Programs::build(&copy, &target, runs.iter().map(|(_, test)| *test))?;
 
     let started = Instant::now();
     // A test that fails without any bug proves nothing.
-    let tests: BTreeSet<&Catcher> = bugs.iter().flat_map(|bug| &bug.caught_by).collect();
+    let tests: BTreeSet<&Catcher> = runs.iter().map(|(_, test)| *test).collect();
     let tests: Vec<_> = tests.into_iter().filter(|test| matches!(test, Catcher::Test { .. })).collect();
     let mut failed = BTreeSet::new();
-    in_parallel(&tests, |test| match programs.run(None, test) {
+    in_parallel(&tests, |test| match programs.run_without_bug(test) {
         Ok(outcome) if outcome.caught.is_none() => None,
         Ok(outcome) => Some(format!("`{test}` fails without any bug: {outcome}\n{}", outcome.output)),
         Err(error) => Some(format!("`{test}`: {error:#}")),
@@ -65,19 +76,25 @@ fn main() -> Result<ExitCode> {
         println!("{problem}");
         failed.insert(problem);
     });
-    let runs: Vec<(&Bug, &Catcher)> =
-        bugs.iter().flat_map(|bug| bug.caught_by.iter().map(|test| (*bug, test))).collect();
-    let missed: BTreeSet<&str> = in_parallel(&runs, |(bug, test)| {
-        let (caught, line) = match programs.run(Some(bug), test) {
-            Ok(outcome) => (outcome.caught.is_some(), outcome.to_string()),
-            Err(error) => (false, format!("NOT CAUGHT: {error:#}")),
-        };
+    let mut last_seeds = LastSeeds::load(workspace())?;
+    let outcomes = in_parallel(&runs, |&(bug, test)| {
+        let outcome = programs.run(bug, test, last_seeds.get(bug, test));
+        let line = outcome.as_ref().map_or_else(|error| format!("NOT CAUGHT: {error:#}"), ToString::to_string);
         println!("{:<30} {:<44} {line}", bug.name, test.to_string());
-        (!caught).then_some(bug.name.as_str())
-    })
-    .into_iter()
-    .flatten()
-    .collect();
+        (bug, test, outcome.ok().and_then(|outcome| outcome.caught))
+    });
+    let mut missed = BTreeSet::new();
+    for (bug, test, caught) in outcomes {
+        match caught {
+            None => missed.extend([bug.name.as_str()]),
+            Some(Caught { seed: Some(seed), .. }) => last_seeds.set(bug, test, seed),
+            Some(_) => {}
+        }
+    }
+    if arguments.update_seeds {
+        last_seeds.save(workspace(), &catalogue)?;
+    }
+    let bugs: BTreeSet<&str> = runs.iter().map(|(bug, _)| bug.name.as_str()).collect();
     let (caught, seconds) = (bugs.len() - missed.len(), started.elapsed().as_secs());
     println!("\n{caught} of {} bugs caught in {} min {} s", bugs.len(), seconds / 60, seconds % 60);
     if !missed.is_empty() {

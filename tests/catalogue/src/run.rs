@@ -6,15 +6,17 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::Read;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// How many seeds the simulator may need. Most bugs show within 300.
-const SEEDS_MAX: u32 = 3_000;
+const SEEDS_MAX: u64 = 3_000;
 /// Several times what the slowest test takes. A test that hangs does not count as one that catches the bug.
 const TEST_TIME_MAX: Duration = Duration::from_secs(600);
+const FEW_PACKAGES: usize = 3;
 
 /// The test programs of the copy.
 pub struct Programs {
@@ -38,8 +40,17 @@ pub struct Outcome {
 pub struct Caught {
     /// The seed, or the number of states; empty for a crate's tests.
     pub after: String,
+    /// Only if a simulator has caught it.
+    pub seed: Option<u64>,
     /// The broken invariant or property, or the tests that failed.
     pub what: String,
+}
+
+impl Outcome {
+    /// The seed that has failed, if a simulator has caught the bug.
+    pub fn seed(&self) -> Option<u64> {
+        self.caught.as_ref()?.seed
+    }
 }
 
 impl fmt::Display for Outcome {
@@ -47,8 +58,8 @@ impl fmt::Display for Outcome {
         let seconds = self.took.as_secs_f64();
         match &self.caught {
             None => write!(f, "NOT CAUGHT in {seconds:.1} s"),
-            Some(Caught { after, what }) if after.is_empty() => write!(f, "{seconds:.1} s: {what}"),
-            Some(Caught { after, what }) => write!(f, "{seconds:.1} s, {after}: {what}"),
+            Some(Caught { after, what, .. }) if after.is_empty() => write!(f, "{seconds:.1} s: {what}"),
+            Some(Caught { after, what, .. }) => write!(f, "{seconds:.1} s, {after}: {what}"),
         }
     }
 }
@@ -63,14 +74,17 @@ impl Programs {
         for catcher in catchers {
             match catcher {
                 Catcher::Seeds { .. } => binaries.insert("sim"),
+                Catcher::ServiceSeeds { .. } => binaries.insert("service-sim"),
                 Catcher::World { .. } => binaries.insert("model"),
                 Catcher::Test { package, .. } => packages.insert(package.as_str()),
             };
         }
         let mut programs = Programs { tests: BTreeMap::new(), binaries: BTreeMap::new() };
         if !binaries.is_empty() {
-            let arguments = binaries.iter().flat_map(|name| ["-p", name, "--bin", name]);
-            for program in cargo(copy, target, "build", arguments)? {
+            // As `cargo quick-build`, so that the dependencies have the features of the tests, and are compiled already.
+            let names = binaries.iter().flat_map(|name| ["--bin", name]);
+            for program in cargo(copy, target, "build", ["--workspace", "--example", "bench"].into_iter().chain(names))?
+            {
                 // The next build of the workspace replaces the original.
                 let own = copy.with_file_name(&program.target);
                 std::fs::copy(&program.executable, &own)?;
@@ -78,26 +92,57 @@ impl Programs {
             }
         }
         if !packages.is_empty() {
-            let arguments = ["--no-run"].into_iter().chain(packages.iter().flat_map(|name| ["-p", name]));
-            for Program { package, target, executable, directory } in cargo(copy, target, "test", arguments)? {
+            // A part of the workspace has other features, so its dependencies are compiled again. That pays only for a small part.
+            let chosen = match packages.len() {
+                ..=FEW_PACKAGES => packages.iter().flat_map(|name| ["-p", name]).collect(),
+                _ => vec!["--workspace", "--exclude", "fuzz", "--tests"],
+            };
+            for Program { package, target, executable, directory } in
+                cargo(copy, target, "test", ["--no-run"].into_iter().chain(chosen))?
+            {
                 programs.tests.insert((package, target), (executable, directory));
             }
         }
         Ok(programs)
     }
 
-    /// Runs a test with this bug switched on, or with none.
+    /// Runs a test with this bug switched on. A simulator tries `last_seed` first.
     ///
     /// # Errors
-    /// If there is no such test, or it failed in a way that has nothing to do with the bug.
-    pub fn run(&self, bug: Option<&Bug>, catcher: &Catcher) -> Result<Outcome> {
+    /// As [`Programs::run_without_bug`], or if the seed that has failed fails without the bug, too.
+    pub fn run(&self, bug: &Bug, catcher: &Catcher, last_seed: Option<u64>) -> Result<Outcome> {
+        let repeated = last_seed.map(|seed| self.run_once(Some(bug), catcher, seed..seed + 1)).transpose()?;
+        let outcome = match repeated.filter(|outcome| outcome.caught.is_some()) {
+            Some(outcome) => outcome,
+            None => self.run_once(Some(bug), catcher, 0..SEEDS_MAX)?,
+        };
+        if let Some(seed) = outcome.seed() {
+            let control = self.run_once(None, catcher, seed..seed + 1)?;
+            ensure!(control.caught.is_none(), "seed {seed} fails without any bug: {control}");
+        }
+        Ok(outcome)
+    }
+
+    /// # Errors
+    /// If there is no such test, or it failed in a way that has nothing to do with a bug.
+    pub fn run_without_bug(&self, catcher: &Catcher) -> Result<Outcome> {
+        self.run_once(None, catcher, 0..SEEDS_MAX)
+    }
+
+    /// Only simulators use `seeds`.
+    fn run_once(&self, bug: Option<&Bug>, catcher: &Catcher, seeds: Range<u64>) -> Result<Outcome> {
         let binary = |name| self.binaries.get(name).map(Command::new).with_context(|| format!("{name} was not built"));
+        // One at a time, so that the first seed that fails is the one named.
+        let seeds = ["--jobs=1".to_owned(), format!("--seeds={seeds:?}")];
         let mut command = match catcher {
             Catcher::Seeds { scenario } => {
                 let mut command = binary("sim")?;
-                // One at a time, so that the first seed that fails is the one named.
-                command.args(["--jobs", "1", "--seeds", &format!("0..{SEEDS_MAX}")]);
-                command.args(scenario.iter().flat_map(|scenario| ["--scenario", scenario]));
+                command.args(seeds).args(scenario.iter().flat_map(|scenario| ["--scenario", scenario]));
+                command
+            }
+            Catcher::ServiceSeeds { subject } => {
+                let mut command = binary("service-sim")?;
+                command.arg(subject).args(seeds);
                 command
             }
             Catcher::World { name } => {
@@ -110,8 +155,6 @@ impl Programs {
                 let (executable, directory) = program.with_context(|| format!("{package} has no tests {target}"))?;
                 let mut command = Command::new(executable);
                 command.current_dir(directory).arg(filter).arg("--include-ignored");
-                // Some bugs of the backup and the fronts need more seeds than the gate tries.
-                command.env("ALL_SERVICE_SEEDS", "1");
                 command
             }
         };
@@ -165,22 +208,22 @@ fn run_within(mut command: Command, limit: Duration) -> Result<Option<(ExitStatu
 /// What a failed test says about the bug; `None` if it failed for another reason.
 fn find_reason(catcher: &Catcher, output: &str) -> Option<Caught> {
     match catcher {
-        Catcher::Seeds { .. } => {
+        Catcher::Seeds { .. } | Catcher::ServiceSeeds { .. } => {
             let line = output.lines().find(|line| line.starts_with("seed "))?;
-            let seed = line.split_whitespace().nth(1)?;
+            let seed = line.split_whitespace().nth(1)?.parse().ok()?;
             let broken = line.split(" violated ").nth(1).and_then(|what| what.split(':').next());
             let what = broken.unwrap_or("an assertion of the code itself").to_owned();
-            Some(Caught { after: format!("seed {seed}"), what })
+            Some(Caught { after: format!("seed {seed}"), seed: Some(seed), what })
         }
         Catcher::World { name } => {
             let what = output.lines().find_map(|line| line.trim().strip_prefix("violated: "))?.split(':').next()?;
             let states = output.lines().find(|line| line.starts_with(name))?.split_whitespace().nth(1)?;
-            Some(Caught { after: format!("{states} states"), what: what.to_owned() })
+            Some(Caught { after: format!("{states} states"), seed: None, what: what.to_owned() })
         }
         Catcher::Test { .. } => {
             let failed = |line: &str| Some(line.strip_prefix("test ")?.strip_suffix(" ... FAILED")?.to_owned());
             let failed: Vec<String> = output.lines().filter_map(failed).collect();
-            (!failed.is_empty()).then(|| Caught { after: String::new(), what: failed.join(", ") })
+            (!failed.is_empty()).then(|| Caught { after: String::new(), seed: None, what: failed.join(", ") })
         }
     }
 }

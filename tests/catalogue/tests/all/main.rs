@@ -20,6 +20,7 @@ fn every_catcher_exists() {
         for catcher in &bug.caught_by {
             let (package, name) = match catcher {
                 Catcher::Seeds { scenario } => ("sim", scenario.clone().unwrap_or_default()),
+                Catcher::ServiceSeeds { subject } => ("service-sim", subject.clone()),
                 Catcher::World { name } => ("model", name.clone()),
                 Catcher::Test { package, filter, .. } => (package.as_str(), filter.clone()),
             };
