@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Runs tests at length, installs what they need, and ends at the first failure. qualify.py runs all suites, and writes a report.
+# These suites repeat the same seeds, and are kept short. soak.py tries new ones.
 #
 #   tests/long.sh sim bugs     these suites
 #   tests/long.sh              all suites
@@ -11,6 +12,8 @@ source tests/install.sh
 
 LAST_RELEASE=1fe3fea2
 LAST_RELEASE_WITHOUT_GROUPS=747de459
+# The tests that RINGLEADER_LONG_TESTS changes, apart from those of the suites budget and etcd. The gate has run the others.
+LONGER='package(e2e) & test(/^(bank_transfers|engines|locks_and_leases|node_changes|watches_and_scans)::/)'
 
 # Each branch below has its name and its description on one line. The gate includes the slow tests.
 list() { sed -nE '/^ +slow\)/d; s/^ +([a-z0-9-]+)\) # (.*)/\1\t\2/p' tests/long.sh; }
@@ -21,47 +24,49 @@ suites=("$@")
 
 run() { printf '\n== %s\n' "$*"; "$@"; }
 
+# Cargo compiles all dependencies again for another choice of packages. So the suites share these two builds.
+build_release() { run cargo build --release --locked -p dhtctl -p viewleader -p storaged; }
+# tests FILTERSET ARGUMENT…: quick and slow tests of the gate's build.
+tests() { run tests/nextest.sh --run-ignored all --filterset "$@"; }
+
 for suite in "${suites[@]}"; do
     install_for "$suite"
     case $suite in
         gate) # format, lints, the quick and the slow tests, the names and data of all releases, and the dependency rules
             run .ci/run ;;
         slow) # the slow tests of the gate
-            run cargo test --workspace --tests -- --ignored ;;
-        sim) # 100,000 seeds of the simulator, and a crash at every kind of output
-            run cargo run --release -p sim -- --seeds 0..100000
+            run tests/nextest.sh --run-ignored only ;;
+        sim) # 20,000 seeds of the simulator, and a crash at every kind of output
+            run cargo run --release -p sim -- --seeds 0..20000
             run cargo run --release -p sim -- matrix ;;
-        availability) # the simulator's runs with many nodes, and judges of waiting times and of the status, for 20 minutes
-            run cargo run --release -p sim -- --scenario availability --seeds 0..1000000 --minutes 20 ;;
-        service-sim) # the backup, restore and the etcd fronts on simulated time, for 10 minutes each
-            run cargo run --release -p service-sim -- backup --seeds 0..1000000 --minutes 10
-            run cargo run --release -p service-sim -- fronts --seeds 0..1000000 --minutes 10 ;;
-        model) # all states of the small and the large worlds, and a part of two larger ones
+        availability) # the simulator's runs with many nodes, and judges of waiting times and of the status, for 4 minutes
+            run cargo run --release -p sim -- --scenario availability --seeds 0..1000000 --minutes 4 ;;
+        service-sim) # the backup, restore and the etcd fronts on simulated time, for 3 minutes each
+            run cargo run --release -p service-sim -- backup --seeds 0..1000000 --minutes 3
+            run cargo run --release -p service-sim -- fronts --seeds 0..1000000 --minutes 3 ;;
+        model) # all states of the small and the large worlds
             run cargo run --release -p model -- --large ;;
-        viewleaders) # openraft, gRPC and the log on a simulated network, with 100 seeds
-            # Nearly all the time goes to generic code of other crates. Unlike --release, this keeps openraft's assertions.
-            run env SIMULATED_SEEDS=0..100 cargo test --config profile.dev.opt-level=1 \
-                --config profile.dev.package.validit.debug-assertions=true -p viewleader --test all \
-                simulated_network -- --include-ignored ;;
+        viewleaders) # openraft, gRPC and the log on a simulated network, with 10 more seeds than the gate
+            SIMULATED_SEEDS=2..12 tests 'package(viewleader) & test(simulated_network::faults)' ;;
         check) # our checker compared with another implementation
             run cargo test -p check --features porcupine ;;
-        fuzz) # damaged input for every decoder, half a minute each
-            run tests/fuzz/run.sh all 30 ;;
+        fuzz) # damaged input for every decoder, ten seconds each
+            run tests/fuzz/run.sh all 10 ;;
         bugs) # every bug of the catalogue
-            run cargo run -p catalogue ;;
-        e2e) # ten minutes of transfers, and more data
-            run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e -- --include-ignored --skip budgets:: --skip etcd:: ;;
+            run cargo build --workspace --locked --bin catalogue --example bench
+            run target/debug/catalogue ;;
+        e2e) # more transfers and more data than the gate
+            RINGLEADER_LONG_TESTS=1 tests "$LONGER" ;;
         budget) # 2 GB through a front, within the memory of each process; needs 4 GiB of memory and 25 GB of disk
-            run cargo build --release --locked -p dhtctl
-            run env E2E_DHTCTL="$PWD/target/release/dhtctl" RINGLEADER_LONG_TESTS=1 \
-                cargo test -p e2e budgets:: -- --include-ignored --nocapture ;;
+            build_release
+            E2E_DHTCTL=$PWD/target/release/dhtctl RINGLEADER_LONG_TESTS=1 tests 'package(e2e) & test(budgets::)' --no-capture ;;
         spread) # one storage node, then ten, then one
             run tests/e2e/one_node_to_ten_and_back.sh ;;
         outage) # idle watchers through a network outage of two minutes; needs root
             run cargo quick-build --locked
             run tests/e2e/network_outage.sh target/debug/dhtctl ;;
         security) # the commands of docs/security.md on three network namespaces; needs root
-            run cargo build --release --locked -p dhtctl
+            build_release
             run tests/security/three_hosts.sh ;;
         redis) # programs, replies compared with those of Redis, and the test suites of redis-py and fakeredis
             run cargo quick-build --locked
@@ -69,39 +74,39 @@ for suite in "${suites[@]}"; do
             run tests/redis/compare.py "$RANDOM" 10000
             run tests/redis/run.py ;;
         etcd) # Kubernetes, Patroni and clients, and answers compared with those of etcd
-            run cargo build --release --locked -p dhtctl
+            build_release
             run env DHTCTL=target/release/dhtctl RINGLEADER_LONG_TESTS=1 tests/etcd/programs.sh
-            run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e etcd:: -- --include-ignored --skip budgets:: ;;
+            RINGLEADER_LONG_TESTS=1 tests 'package(e2e) & test(etcd::same_answers::)' ;;
         bucket) # a continuous backup into SeaweedFS
-            run cargo build --release --locked -p dhtctl
+            build_release
             run tests/bucket/run.py target/release/dhtctl ;;
         book) # every command of the README and the book; needs root
             run cargo build --locked -p dhtctl --features opentelemetry
             run tests/book/run.py target/debug/dhtctl ;;
         upgrade) # from the last release and back to it, under load
-            run cargo build --release --locked -p dhtctl
+            build_release
             run tests/upgrade/run.py "$LAST_RELEASE"
             run tests/upgrade/fronts.py "$LAST_RELEASE"
             run tests/upgrade/viewleaders.py "$LAST_RELEASE"
             run tests/upgrade/groups.py "$LAST_RELEASE_WITHOUT_GROUPS"
             run tests/upgrade/early.py "$LAST_RELEASE" ;;
-        power) # 300 power cuts under load, with both engines
-            run cargo run --release -p chaos -- run --rapid --rounds 100 --faults power-one,power-majority,power-all \
+        power) # 150 power cuts under load, with both engines
+            run cargo run --release -p chaos -- run --rapid --rounds 50 --faults power-one,power-majority,power-all \
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;
-        chaos) # real processes, half an hour of faults
-            run cargo run --release -p chaos -- run --minutes 30 ;;
+        chaos) # real processes, ten minutes of faults
+            run cargo run --release -p chaos -- run --minutes 10 ;;
         zones) # real processes in three zones, which die while groups merge and split; needs root
             # Two cores can't run 15 servers with the usual load, or with proxies: those would delay all messages by half a second.
-            run cargo run --release -p chaos -- run --minutes 10 --netns --nodes 12 --zones 3 --partitions 32 --clients 1 \
+            run cargo run --release -p chaos -- run --minutes 5 --netns --nodes 12 --zones 3 --partitions 32 --clients 1 \
                 --workloads registers,sets,bank,locks,watches,bulk --faults zones,kill,members ;;
-        planner) # 10,000 random histories of joins, drains, deaths and weights, and the time of a plan for 300 nodes
-            run env PROPTEST_CASES=10000 cargo test -p viewcore --test all layout::
+        planner) # 2,000 random histories of joins, drains, deaths and weights, and the time of a plan for 300 nodes
+            PROPTEST_CASES=2000 tests 'package(viewcore) & test(layout::)'
             run cargo run --release -p viewcore --example planning_speed ;;
         ansible) # installing and upgrading hosts over ssh; needs root
-            run cargo build --release --locked -p viewleader -p storaged -p dhtctl
+            build_release
             run tests/ansible/rolling_upgrade.sh ;;
         deploy) # packages, systemd, containers, Kubernetes, the chart and the alerts; needs root
-            run cargo build --release --locked -p viewleader -p storaged -p dhtctl
+            build_release
             run tests/deploy/check.sh ;;
         *) echo "unknown suite: $suite" >&2; exit 2 ;;
     esac

@@ -39,8 +39,11 @@ helm_3=$PWD/target/long/helm-3
 for path in "$PATH" "$helm_3/bin:$PATH"; do
     PATH=$path tests/deploy/values.py
     PATH=$path tests/deploy/fronts.py
-    PATH=$path tests/deploy/chart.py "$directory/dhtctl"
 done
+# The stories mostly wait for Kubernetes, and each run has a network of its own.
+PATH=$helm_3/bin:$PATH tests/deploy/chart.py "$directory/dhtctl" 2>&1 | sed -u 's/^/Helm 3: /' &
+tests/deploy/chart.py "$directory/dhtctl" 2>&1 | sed -u 's/^/Helm 4: /'
+wait $!
 
 static=target/x86_64-unknown-linux-musl/release/dhtctl
 if [ -x "$static" ]; then

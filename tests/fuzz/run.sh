@@ -4,6 +4,7 @@
 #   tests/fuzz/run.sh peer_messages        ten minutes
 #   tests/fuzz/run.sh peer_messages 60     one minute
 #   tests/fuzz/run.sh all 60               one minute each
+#   tests/fuzz/run.sh build                only build
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -17,6 +18,7 @@ export RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-co
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table
     -Cllvm-args=-sanitizer-coverage-trace-compares -Ccodegen-units=1"
 cargo build -p fuzz --features libfuzzer --bin libfuzzer --target "$host" --target-dir "$out"
+[ "$target" != build ] || exit 0
 
 [ "$target" != all ] || target=$(cd tests/fuzz/src/targets && ls | sed -n 's/\.rs$//p' | grep -v '^mod$')
 for name in $target; do

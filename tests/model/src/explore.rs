@@ -4,7 +4,7 @@ use crate::replication::{REPLICATION_WORLDS, ReplicationWorld};
 use crate::size::Size;
 use crate::transactions::{TRANSACTION_WORLDS, TransactionWorld};
 use crate::violation::Violation;
-use stateright::{Checker, Expectation, HasDiscoveries, Model};
+use stateright::{Checker, Expectation, HasDiscoveries, Model, UniformChooser};
 use std::hash::Hash;
 use std::time::{Duration, Instant};
 
@@ -89,23 +89,42 @@ impl World {
 
     /// Explores all states, until a property is violated or the time is over.
     pub fn explore(self, threads: usize, limit: Duration) -> Explored {
-        // Breadth-first search finds the shortest way to a violation. Depth-first search needs less memory.
-        let is_large = self.size() != Size::Small;
+        let expects_violation = match self {
+            World::Replication(world) => world.expect_violation,
+            World::Transactions(world) => world.expect_violation,
+        };
+        let is_deep = self.size() != Size::Small && !expects_violation;
+        self.search(if is_deep { Order::DepthFirst } else { Order::BreadthFirst }, threads, limit)
+    }
+
+    /// Takes random paths, until a property is violated or the time is over. An exploration that is cut short sees the same
+    /// states each time, but each seed has other paths.
+    pub fn walk(self, seed: u64, threads: usize, limit: Duration) -> Explored {
+        self.search(Order::Random { seed }, threads, limit)
+    }
+
+    fn search(self, order: Order, threads: usize, limit: Duration) -> Explored {
         match self {
-            World::Replication(world) => {
-                let deep = is_large && !world.expect_violation;
-                explore(world, deep, threads, limit, |state| state.history.violation.clone())
-            }
-            World::Transactions(world) => {
-                explore(world, is_large && !world.expect_violation, threads, limit, TransactionWorld::violation)
-            }
+            World::Replication(world) => search(world, order, threads, limit, |state| state.history.violation.clone()),
+            World::Transactions(world) => search(world, order, threads, limit, TransactionWorld::violation),
         }
     }
 }
 
-fn explore<M>(
+#[derive(Clone, Copy)]
+enum Order {
+    /// Finds the shortest way to a violation.
+    BreadthFirst,
+    /// Needs less memory.
+    DepthFirst,
+    Random {
+        seed: u64,
+    },
+}
+
+fn search<M>(
     world: M,
-    deep: bool,
+    order: Order,
     threads: usize,
     limit: Duration,
     violation: fn(&M::State) -> Option<Violation>,
@@ -118,9 +137,12 @@ where
     let began = Instant::now();
     let builder = world.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
     let builder = builder.timeout(limit);
-    match deep {
-        true => summary(&world, began, limit, &builder.spawn_dfs().join(), violation),
-        false => summary(&world, began, limit, &builder.spawn_bfs().join(), violation),
+    match order {
+        Order::BreadthFirst => summary(&world, began, limit, &builder.spawn_bfs().join(), violation),
+        Order::DepthFirst => summary(&world, began, limit, &builder.spawn_dfs().join(), violation),
+        Order::Random { seed } => {
+            summary(&world, began, limit, &builder.spawn_simulation(seed, UniformChooser).join(), violation)
+        }
     }
 }
 

@@ -15,13 +15,16 @@ struct Arguments {
     /// Explore only this world.
     #[arg(long, value_parser = world)]
     world: Option<World>,
-    /// Include worlds that take longer than a minute.
+    /// Include the worlds that take minutes.
     #[arg(long)]
     large: bool,
     /// Give up on a world after this many seconds. The limits need at least two threads.
     #[arg(long, default_value_t = 3600)]
     seconds_max: u64,
-    /// Search each world that is too large to finish for this many seconds.
+    /// Take random paths from this seed, through --world or through the worlds that are too large to finish.
+    #[arg(long, value_name = "SEED", conflicts_with = "large")]
+    walk: Option<u64>,
+    /// How many seconds the walks take together, or the search of a --world that is too large to finish.
     #[arg(long, default_value_t = 120)]
     search_seconds: u64,
     /// Number of threads.
@@ -42,17 +45,27 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let chosen: Vec<World> = match arguments.world {
         Some(world) => vec![world],
-        None => World::all().filter(|world| arguments.large || world.size() == Size::Small).collect(),
+        None => World::all()
+            .filter(|world| match world.size() {
+                Size::Small => arguments.walk.is_none(),
+                Size::Large => arguments.large,
+                Size::TooLarge => arguments.walk.is_some(),
+            })
+            .collect(),
     };
     println!("{:<20} {:>12} {:>12} {:>6} {:>9}  description", "world", "states", "steps", "depth", "seconds");
     let mut held = true;
     let mut states = 0;
     let mut unfinished = 0;
     for &world in &chosen {
-        let must_finish = world.size() != Size::TooLarge;
-        let limit = Duration::from_secs(if must_finish { arguments.seconds_max } else { arguments.search_seconds });
+        let must_finish = world.size() != Size::TooLarge && arguments.walk.is_none();
+        let share = arguments.search_seconds.div_ceil(chosen.len() as u64);
+        let limit = Duration::from_secs(if must_finish { arguments.seconds_max } else { share });
         let world = if arguments.expect_violation { world.expecting_violation() } else { world };
-        let explored = world.explore(arguments.threads.into(), limit);
+        let explored = match arguments.walk {
+            Some(seed) => world.walk(seed, arguments.threads.into(), limit),
+            None => world.explore(arguments.threads.into(), limit),
+        };
         let seconds = explored.took.as_secs_f64();
         println!(
             "{:<20} {:>12} {:>12} {:>6} {seconds:>9.1}  {}",
@@ -62,7 +75,7 @@ fn main() -> ExitCode {
             explored.depth,
             world.description()
         );
-        if !explored.finished {
+        if !explored.finished && arguments.walk.is_none() {
             println!("  gave up before all states were explored");
             unfinished += 1;
         }
@@ -76,6 +89,9 @@ fn main() -> ExitCode {
         states += explored.states;
         held &= (explored.finished || !must_finish) && explored.violation.is_none() && explored.impossible.is_empty();
     }
-    println!("{} worlds to their end and {unfinished} in part, {states} states", chosen.len() - unfinished);
+    match arguments.walk {
+        Some(_) => println!("{states} steps of random walks"),
+        None => println!("{} worlds to their end and {unfinished} in part, {states} states", chosen.len() - unfinished),
+    }
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

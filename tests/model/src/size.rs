@@ -6,6 +6,6 @@ pub enum Size {
     Small,
     /// Minutes. Such worlds are explored only on request.
     Large,
-    /// No exploration has reached its end. It is searched for a few minutes, which can find a violation but can't exclude one.
+    /// No exploration has reached its end. Random walks can find a violation in it, but can't exclude one.
     TooLarge,
 }
