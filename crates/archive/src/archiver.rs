@@ -6,7 +6,7 @@ use crate::pack::Origin;
 use crate::progress::{Activity, Progress};
 use crate::reader::Reader;
 use crate::session::{Context, ReadBack, Session, Stop};
-use crate::target::Target;
+use crate::targets::Target;
 use futures::future::LocalBoxFuture;
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@
 use crate::error::Error;
 use crate::pack::{self, Origin, Pack, RESERVE, SUFFIX};
 use crate::retention::Retention;
-use crate::target::Target;
+use crate::targets::Target;
 use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -42,7 +42,9 @@ mod recording;
 mod retention;
 mod session;
 mod spool;
-mod target;
+#[cfg(test)]
+mod stories;
+mod targets;
 mod upkeep;
 
 pub use archiver::{Archiver, Setup};
@@ -56,4 +58,4 @@ pub use naming::forgetting;
 pub use pack::Key;
 pub use progress::Progress;
 pub use reader::Reader;
-pub use target::{Objects, Target, is_clutter};
+pub use targets::{Objects, Target, is_clutter};

@@ -3,7 +3,7 @@
 //! Two machines may both have a `/backup`. So beside each task of the kind [`Task::BACKUP`], the cluster stores one of the kind
 //! [`Task::ARCHIVE`], whose note says which archive has that name. Another archive adds its ID to the name.
 
-use crate::target::Target;
+use crate::targets::Target;
 use std::collections::BTreeSet;
 use types::health::Task;
 

@@ -7,7 +7,7 @@ use crate::findings::Findings;
 use crate::history::{BlockId, History, Location};
 use crate::moment::{Moment, RECENT_UPTIME_MS};
 use crate::pack::Pack;
-use crate::target::Target;
+use crate::targets::Target;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::cmp::Reverse;

@@ -1,5 +1,6 @@
 //! A simulated bucket or directory, with its faults.
 
+use crate::backup::losses::Losses;
 use crate::backup::plan::Plan;
 use crate::world::{Moment, Shared, World};
 use archive::{Key, Objects, Target};
@@ -56,8 +57,9 @@ pub(crate) struct Bucket {
     pub(crate) unreadable: Vec<String>,
     /// The size of all packs that came straight from the cluster. Merged ones only repeat those.
     pub(crate) fresh_bytes: u64,
-    /// An object that was written is lost or damaged.
-    pub(crate) has_lost_something: bool,
+    pub(crate) losses: Losses,
+    /// The number of requests of restores that have met a fault.
+    pub(crate) troubled_reads: u64,
     /// The last write has failed. An archiver can't tell whether that is for lack of room.
     is_blocked: bool,
     /// The operator has shortened `--keep`, and the archive doesn't say so yet.
@@ -74,9 +76,25 @@ impl Bucket {
         self.objects.values().map(|bytes| bytes.len() as u64).sum()
     }
 
-    /// Whether a reader is right if it misses an object.
+    pub(crate) fn has_lost_something(&self) -> bool {
+        self.losses.last_ms.is_some()
+    }
+
+    pub(crate) fn has_damaged_object(&self) -> bool {
+        self.losses.originals.iter().any(|(name, original)| self.objects.get(name).is_some_and(|it| it != original))
+    }
+
+    /// Whether a reader is right if it misses any object. What a loss explains is up to [`Losses`].
     pub(crate) fn may_lack_objects(&self, now_ms: u64) -> bool {
-        self.has_lost_something || self.other_disk.is_some() || now_ms < self.incomplete_until_ms
+        self.other_disk.is_some() || now_ms < self.incomplete_until_ms
+    }
+
+    fn troubles_readers(&self) -> bool {
+        self.delays + self.late_failures + self.silences > 0
+            || self.listing_lag_ms > 0
+            || self.refused.iter().any(|verb| matches!(verb, Verb::List | Verb::Read))
+            || !self.unreadable.is_empty()
+            || self.other_disk.is_some()
     }
 
     pub(crate) fn packs(&self) -> impl Iterator<Item = &String> {
@@ -132,6 +150,10 @@ impl Access {
     async fn travel(&self) {
         let is_slow = self.bucket.lock().delays > 0;
         self.world.wait_up_to(if is_slow { SLOW_DELAY_MAX } else { DELAY_MAX }).await;
+        let bucket = &mut *self.bucket.lock();
+        if !self.may_change && (is_slow || bucket.troubles_readers()) {
+            bucket.troubled_reads += 1;
+        }
     }
 
     async fn request<T: Send + 'static>(
@@ -177,7 +199,7 @@ impl Objects for Access {
             if bytes.is_some() && bucket.unreadable.contains(&name) {
                 return Err(UNREADABLE.to_owned());
             }
-            if bytes.is_none() && is_restore && !bucket.has_lost_something {
+            if bytes.is_none() && is_restore && !bucket.has_lost_something() {
                 world.count(Moment::ReadOfMergedPack);
             }
             Ok(bytes)
@@ -202,6 +224,7 @@ impl Objects for Access {
                     world.count(Moment::TwoWriters);
                 }
             }
+            bucket.losses.note_write(&name, world.now_ms());
             bucket.set(&name, Some(bytes), world.now_ms());
             Ok(())
         };
@@ -259,4 +282,12 @@ pub(crate) fn target(world: &World, bucket: &Shared<Bucket>, plan: &Plan, may_ch
 /// For the judge.
 pub(crate) fn frozen(bucket: &Shared<Bucket>, plan: &Plan) -> Target {
     target_of(Frozen(bucket.lock().objects.clone()), plan)
+}
+
+/// As [`frozen`], but with the lost and damaged objects as they were written.
+pub(crate) fn repaired(bucket: &Shared<Bucket>, plan: &Plan) -> Target {
+    let bucket = bucket.lock();
+    let mut objects = bucket.objects.clone();
+    objects.extend(bucket.losses.originals.clone());
+    target_of(Frozen(objects), plan)
 }

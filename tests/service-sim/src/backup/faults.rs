@@ -2,7 +2,7 @@
 
 use crate::backup::bucket::{CHECK_MAX_MS, LISTING_LAG_MAX, Verb};
 use crate::backup::clients;
-use crate::backup::judge::Scene;
+use crate::backup::judge::{Scene, audit};
 use crate::backup::operator::Archivers;
 use crate::backup::plan::Fault;
 use futures::StreamExt;
@@ -98,7 +98,7 @@ impl Faults<'_> {
             }
             Fault::BucketSilent => lasting(length, |step| add(&mut bucket.lock().silences, step)).await,
             Fault::ObjectUnreadable => self.hide_an_object().await,
-            Fault::ObjectLost | Fault::ObjectDamaged => self.spoil_an_object(fault == Fault::ObjectLost),
+            Fault::ObjectLost | Fault::ObjectDamaged => self.spoil_an_object(fault == Fault::ObjectLost).await,
             Fault::VolumeVanishes => self.unmount(sleep(length)).await,
         }
         world.trace(format_args!("{fault:?} ends"));
@@ -198,13 +198,15 @@ impl Faults<'_> {
         }
     }
 
-    fn spoil_an_object(&self, is_lost: bool) {
+    async fn spoil_an_object(&self, is_lost: bool) {
         let name = self.scene.world.pick(self.scene.bucket.lock().objects.keys().cloned());
         if let Some(name) = name.filter(|_| self.scene.bucket.lock().other_disk.is_none()) {
             self.spoil(&name, is_lost);
+            audit(self.scene).await;
         }
     }
 
+    /// An [`audit`] must follow, before the upkeep deletes what only the broken points need.
     pub(crate) fn spoil(&self, name: &str, is_lost: bool) {
         let Scene { world, bucket, .. } = self.scene;
         let bucket = &mut *bucket.lock();
@@ -212,7 +214,7 @@ impl Faults<'_> {
         let at = world.between(0, damaged.len() as u64 - 1) as usize;
         damaged[at] ^= 0x10;
         world.trace(format_args!("{name} is spoilt"));
-        bucket.has_lost_something = true;
+        bucket.losses.add([(name.to_owned(), bucket.objects[name].clone())], world.now_ms());
         bucket.set(name, (!is_lost).then(|| damaged.into()), world.now_ms());
     }
 
@@ -226,15 +228,15 @@ impl Faults<'_> {
         meanwhile.await;
         let bucket = &mut *bucket.lock();
         bucket.incomplete_until_ms = bucket.incomplete_until_ms.max(world.now_ms() + CHECK_MAX_MS);
-        let strays = bucket.other_disk.take().unwrap_or_default().into_keys().filter(|name| name.ends_with(".pack"));
+        let mut strays = bucket.other_disk.take().unwrap_or_default();
+        strays.retain(|name, _| name.ends_with(".pack"));
+        let count = strays.len();
+        if count > 0 {
+            bucket.losses.add(strays, world.now_ms());
+        }
         // A write may have been under way, at each archiver and at its upkeep.
-        match strays.count() {
-            0 => {}
-            1..=3 => bucket.has_lost_something = true,
-            count => {
-                bucket.has_lost_something = true;
-                world.violate("P46: no archiver begins anew on the wrong disk", format_args!("it has {count} packs"));
-            }
+        if count > 3 {
+            world.violate("P46: no archiver begins anew on the wrong disk", format_args!("it has {count} packs"));
         }
     }
 }

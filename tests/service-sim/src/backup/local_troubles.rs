@@ -64,6 +64,7 @@ impl Story<'_> {
             }
             bucket.lock().objects.insert(name, whole);
         }
+        audit(self.scene).await;
         self.let_it_heal().await;
         if !self.has_a_newest_point().await {
             world.violate("P67: damage is healed", format_args!("status says {:?}", self.scene.trouble()));

@@ -12,6 +12,7 @@ mod faults;
 mod identities;
 mod judge;
 mod local_troubles;
+mod losses;
 mod operator;
 mod plan;
 mod story;

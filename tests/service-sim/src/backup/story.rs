@@ -71,13 +71,9 @@ impl Story<'_> {
         if !self.archivers.until_keep_is_stored().await {
             return world.violate("P41: points come", "there is no first one");
         }
-        tokio::select! {
-            biased;
-            () = self.faults.storm() => {}
-            never = Box::pin(operator::keep_restoring(self.scene)) => match never {},
-        }
+        operator::restore_during(self.scene, Box::pin(self.faults.storm())).await;
         world.trace("the storm is over");
-        if self.scene.bucket.lock().has_lost_something {
+        if self.scene.bucket.lock().has_lost_something() {
             // Damage may go unnoticed for this long.
             sleep(self.scene.plan.read_back_every).await;
         }
@@ -116,7 +112,7 @@ impl Story<'_> {
             return false;
         }
         // A loss that takes the whole archive leaves the choice to the operator.
-        if self.scene.bucket.lock().has_lost_something
+        if self.scene.bucket.lock().has_lost_something()
             && !until_point(self.scene, POINT_WAIT_MAX).await
             && self.is_said("--forget")
         {
@@ -181,7 +177,7 @@ impl Story<'_> {
         }
         let position = logs::position();
         let short = Duration::from_secs(40);
-        let has_history = points.lock().present().count() > 20 && !bucket.lock().has_lost_something;
+        let has_history = points.lock().present().count() > 20 && !bucket.lock().has_lost_something();
         let began_ms = world.now_ms();
         let old_points = || points.lock().present().filter(|point| point.snapshot.true_ms < began_ms).count();
         let (count, goes_on) = (old_points(), self.archivers.change_keep(short).await);
@@ -214,8 +210,9 @@ impl Story<'_> {
     async fn lose_the_archive(&self) {
         let Scene { world, bucket, .. } = self.scene;
         world.trace("the bucket is emptied");
-        bucket.lock().has_lost_something = true;
-        bucket.lock().objects.clear();
+        let objects = std::mem::take(&mut bucket.lock().objects);
+        bucket.lock().losses.add(objects, world.now_ms());
+        audit(self.scene).await;
         self.expect_in_status("--forget").await;
         self.forget_the_backup();
         world.count(Moment::BegunAnew);
@@ -223,15 +220,13 @@ impl Story<'_> {
 
     /// Old points have expired by then, and status soon complains.
     async fn stop_the_archiver(&self) {
-        let Scene { world, points, bucket, .. } = self.scene;
+        let Scene { world, points, .. } = self.scene;
         let keep = self.archivers.keep();
         self.archivers.change_keep(keep).await;
         sleep(keep + STATUS_WAIT_MAX).await;
         audit(self.scene).await;
         let oldest_ms = points.lock().present().map(|point| point.snapshot.true_ms).min().unwrap_or_default();
-        if oldest_ms + ((keep + STATUS_WAIT_MAX).as_millis() as u64) < world.now_ms()
-            && !bucket.lock().has_lost_something
-        {
+        if oldest_ms + ((keep + STATUS_WAIT_MAX).as_millis() as u64) < world.now_ms() && !points.lock().show_a_loss {
             world.violate("P44: old points expire", format_args!("the instant {} is still there", seconds(oldest_ms)));
         }
         for host in [world.between(0, 1) as usize, 0, 1] {

@@ -1,8 +1,9 @@
 //! The points that the judge has seen, and what each of them must show.
 
 use super::states::CLOCK_TOLERANCE_MS;
+use crate::backup::plan::KEEP_BY_DEFAULT;
 use crate::store::Snapshot;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
@@ -27,16 +28,24 @@ pub(crate) struct Points {
     pub(crate) known: BTreeMap<u64, KnownPoint>,
     /// The shortest `--keep` that any archiver may apply.
     pub(crate) keep: Duration,
+    /// The shortest so far, or the default. An archive that loses objects may forget its `--keep`, and fall back to that.
+    pub(crate) keep_min: Duration,
+    /// The dates of the points that a loss has broken.
+    pub(crate) broken: BTreeSet<u64>,
+    /// At the last audit, the archive had not outlived its losses: it lacked something, or still had points from before.
+    pub(crate) show_a_loss: bool,
 }
 
 impl Points {
     pub(crate) fn new(keep: Duration) -> Points {
-        Points { known: BTreeMap::new(), keep }
+        let keep_min = keep.min(KEEP_BY_DEFAULT);
+        Points { known: BTreeMap::new(), keep, keep_min, broken: BTreeSet::new(), show_a_loss: false }
     }
 
     /// A longer time counts only for points that no archiver can have given up yet.
     pub(crate) fn set_keep(&mut self, keep: Duration, now_ms: u64) {
         self.keep = keep;
+        self.keep_min = self.keep_min.min(keep);
         for point in self.known.values_mut().filter(|point| point.kept_until_ms > now_ms) {
             point.kept_until_ms = point.snapshot.true_ms + keep.as_millis() as u64;
         }

@@ -3,6 +3,7 @@
 //! The simulated cluster notes its keys and its true time whenever a program asks for an instant. The judge compares what the
 //! archive gives back with those notes.
 
+mod absences;
 mod known;
 mod points;
 mod scene;

@@ -1,5 +1,6 @@
 //! Reads the archive behind the back of all faults, and judges each of its points.
 
+use super::absences::{self, judge_absences};
 use super::known::KnownPoint;
 use super::scene::Scene;
 use super::states::{CLOCK_TOLERANCE_MS, Restored, difference};
@@ -7,7 +8,6 @@ use crate::backup::bucket;
 use crate::store::Snapshot;
 use crate::world::{Moment, seconds};
 use archive::{Error, Expiry, Reader};
-use std::collections::BTreeMap;
 use types::{LeaseId, Lifetime, PartitionId};
 
 /// Old points that each audit reads again, because merges rewrite their blocks.
@@ -100,59 +100,40 @@ async fn judge_again(scene: &Scene, reader: &Reader, point: &KnownPoint) {
     }
 }
 
-fn judge_absences(scene: &Scene, restorable: &BTreeMap<u64, bool>) {
-    let (world, may_lack) = (&scene.world, scene.bucket.lock().has_lost_something);
-    for point in scene.points.lock().known.values_mut() {
-        let is_gone = restorable.get(&point.time_ms) != Some(&true);
-        if is_gone && !point.is_gone && !may_lack {
-            world.count(Moment::PointExpired);
-            if world.now_ms() + CLOCK_TOLERANCE_MS < point.kept_until_ms {
-                let what =
-                    format!("the point {} had to stay until {}", seconds(point.time_ms), seconds(point.kept_until_ms));
-                world.violate("P44: no point expires early", what);
-            }
-        }
-        point.is_gone = is_gone;
-    }
-    let may_lack = scene.bucket.lock().may_lack_objects(world.now_ms());
-    if let Some((time_ms, _)) = restorable.iter().find(|(_, is_whole)| !**is_whole).filter(|_| !may_lack) {
-        world.violate(
-            "P41: a point has all that it needs",
-            format_args!("the point {} lacks a block", seconds(*time_ms)),
-        );
-    }
-}
-
 /// It takes no time. Afterwards, the judge knows all points of the archive.
 pub(crate) async fn audit(scene: &Scene) {
     // Otherwise tokio would let other tasks run in between.
     tokio::task::coop::unconstrained(Box::pin(async {
         let opened = async {
             let reader = Reader::open(bucket::frozen(&scene.bucket, &scene.plan)).await?;
-            let restorable = reader.restorable().await?.into_iter();
-            let restorable: BTreeMap<u64, bool> =
-                restorable.map(|(moment, is_whole)| (moment.time_ms, is_whole)).collect();
-            Ok::<_, Error>((reader, restorable))
+            if scene.bucket.lock().has_damaged_object() {
+                // The indexes alone don't show which points are broken.
+                reader.check().await?;
+            }
+            let listed = absences::list(&reader).await?;
+            judge_absences(scene, &listed).await?;
+            Ok::<_, Error>((reader, listed))
         };
-        let (reader, restorable) = match opened.await {
+        let (reader, listed) = match opened.await {
             Ok(opened) => opened,
             Err(error) => return scene.world.violate("P41: the archive can be read", error),
         };
         if let Some(findings) = reader.findings().text() {
             scene.hear(&findings);
         }
-        judge_absences(scene, &restorable);
         for _ in 0..REREAD_POINTS {
             let point = scene.world.pick(scene.points.lock().present()).cloned();
             if let Some(point) = point {
                 judge_again(scene, &reader, &point).await;
             }
         }
-        for (time_ms, _) in restorable.into_iter().filter(|(_, is_whole)| *is_whole) {
-            if !scene.points.lock().known.contains_key(&time_ms) {
-                judge_new_point(scene, &reader, time_ms).await;
+        for (time_ms, _) in listed.iter().filter(|(_, is_whole)| *is_whole) {
+            if !scene.points.lock().known.contains_key(time_ms) {
+                judge_new_point(scene, &reader, *time_ms).await;
             }
         }
+        let shows_a_loss = absences::shows_a_loss(scene, &reader, &listed);
+        scene.points.lock().show_a_loss = shows_a_loss;
     }))
     .await;
 }

@@ -44,7 +44,8 @@ impl Scene {
     /// Judges a message about the archive, from any program.
     pub(crate) fn hear(&self, message: &str) {
         let is_alarm = message.contains("is missing") || message.contains("is damaged");
-        if is_alarm && !self.bucket.lock().may_lack_objects(self.world.now_ms()) {
+        let is_right = |bucket: &Bucket| bucket.may_lack_objects(self.world.now_ms()) || bucket.losses.explain(message);
+        if is_alarm && !is_right(&self.bucket.lock()) {
             self.world.violate("P46: no false alarm", message);
         }
         if message.contains("with the same ID") && self.clone.lock().is_none() {

@@ -90,7 +90,7 @@ impl<'a> Archivers<'a> {
     fn start(&self, host: usize) -> Running {
         let Scene { world, plan, cluster, bucket, .. } = self.scene;
         // An archive that has lost objects may have lost its memory with them.
-        let may_forget = self.is_keep_stored.get() && !bucket.lock().has_lost_something;
+        let may_forget = self.is_keep_stored.get() && !bucket.lock().has_lost_something();
         let keep = Some(self.keep()).filter(|_| !may_forget || world.chance(400));
         world.trace(format_args!("archiver {host} starts with --keep {keep:?}"));
         let (store, target) = (connect(world, cluster, self.machine(host)), bucket::target(world, bucket, plan, true));
@@ -141,7 +141,7 @@ impl<'a> Archivers<'a> {
         self.set_enabled(host, was_enabled || host == 0);
         world.trace(format_args!("archiver {host} has stopped: {outcome:?}"));
         audit(self.scene).await;
-        let may_lack = self.scene.bucket.lock().has_lost_something;
+        let may_lack = self.scene.points.lock().show_a_loss;
         if outcome.is_ok() && !may_lack && !self.scene.points.lock().has_point_since(stopped_ms) {
             world.violate("P47: an archiver that is stopped writes a last point", "it has said nothing");
         }
@@ -160,7 +160,9 @@ impl<'a> Archivers<'a> {
         {
             let bucket = &mut *self.scene.bucket.lock();
             // With a longer time, the archive would never say that those points have expired.
-            bucket.has_lost_something |= bucket.incomplete_until_ms == u64::MAX;
+            if bucket.incomplete_until_ms == u64::MAX {
+                bucket.losses.add([], world.now_ms());
+            }
             bucket.awaits_room |= keep < self.keep();
         }
         let shortest = points.lock().keep.min(keep);

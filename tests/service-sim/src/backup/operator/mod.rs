@@ -8,7 +8,7 @@ mod small_target;
 mod times;
 
 pub(crate) use archivers::{Archivers, archiver, until_point};
-pub(crate) use restores::keep_restoring;
+pub(crate) use restores::restore_during;
 pub(crate) use rivals::restore_twice_at_once;
 pub(crate) use silent::Attentive;
 pub(crate) use small_target::fill_a_small_target;

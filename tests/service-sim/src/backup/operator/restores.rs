@@ -14,13 +14,17 @@ use restore::{Backup, Error, Restore};
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use types::{Lifetime, namespaces};
 
 const PAUSE_MAX: Duration = Duration::from_secs(90);
-/// Of these runs, only the first few meet faults of their own.
-const RUNS_MAX: usize = 12;
+/// Only the first runs of a restore meet faults of their own.
 const DISTURBED_RUNS: usize = 3;
+/// A restore must end within this many runs that meet no fault at all.
+const CALM_RUNS_MAX: usize = 12;
+/// After the last fault. It is more than all those runs and their pauses take.
+const FINISHING_MAX: Duration = Duration::from_secs(1_800);
+const FINISHES: &str = "P45: a restore comes to an end";
 
 #[derive(Clone, Debug)]
 enum What {
@@ -106,14 +110,16 @@ impl Job<'_> {
         let world = &self.scene.world;
         // The point of the first run that has changed a key.
         let mut begun_ms = None;
-        for number in 0..RUNS_MAX {
+        let mut calm_runs = 0;
+        for number in 0.. {
+            let troubled_reads = self.scene.bucket.lock().troubled_reads;
             let before_run = self.destination.lock().keys();
             self.printed_ms.set(None);
             let outcome =
                 if number < DISTURBED_RUNS { self.run_disturbed(at).await } else { Some(Box::pin(self.run(at)).await) };
             let has_changed = self.destination.lock().keys() != before_run;
             let printed_ms = self.printed_ms.get();
-            let text = outcome.as_ref().map(|outcome| outcome.as_ref().map_err(Error::to_string));
+            let text = outcome.as_ref().map(|outcome| outcome.as_ref().copied().map_err(Error::to_string));
             world.trace(format_args!("restore {:?} {at:?} of {:?}: {text:?}", self.what, printed_ms.map(seconds)));
             begun_ms = begun_ms.or(printed_ms.filter(|_| has_changed));
             match outcome {
@@ -143,9 +149,19 @@ impl Job<'_> {
                     audit(self.scene).await;
                     let is_named = |point: &&KnownPoint| error.to_string().contains(&time_text(point.time_ms));
                     let named_ms = self.scene.points.lock().present().find(is_named).map(|point| point.time_ms);
+                    if named_ms.is_none() && self.scene.points.lock().show_a_loss {
+                        return;
+                    }
                     at = named_ms.map_or(at, At::Exactly);
                 }
                 Some(Err(error)) => return self.judge_refusal(&error, at, begun_ms).await,
+            }
+            if number >= DISTURBED_RUNS && self.scene.bucket.lock().troubled_reads == troubled_reads {
+                calm_runs += 1;
+            }
+            if calm_runs == CALM_RUNS_MAX {
+                let what = format!("{:?} has failed {calm_runs} times without a fault, last with {text:?}", self.what);
+                return world.violate(FINISHES, what);
             }
             sleep(world.time_up_to(PAUSE_MAX)).await;
         }
@@ -154,9 +170,10 @@ impl Job<'_> {
     async fn judge_refusal(&self, error: &Error, at: At, begun_ms: Option<u64>) {
         let world = &self.scene.world;
         audit(self.scene).await;
-        let is_kept = |time_ms| self.known(time_ms).is_some_and(|point| !point.is_gone);
-        let is_reachable =
-            self.scene.bucket.lock().other_disk.is_none() && !self.scene.bucket.lock().has_lost_something;
+        let is_kept = |time_ms| {
+            self.known(time_ms).is_some_and(|it| !it.is_gone && !self.scene.points.lock().broken.contains(&it.time_ms))
+        };
+        let is_reachable = self.scene.bucket.lock().other_disk.is_none();
         let text = error.to_string();
         // The run that has found all keys in place can't know that the one before had ended its work.
         if begun_ms.is_some() && text.contains("has keys already") {
@@ -165,7 +182,10 @@ impl Job<'_> {
         let lacks_point = ["no backup", "no point", "two points"].iter().any(|words| text.contains(words));
         let may_lack_point = lacks_point && (!matches!(at, At::Exactly(_)) || begun_ms.is_none());
         let was_hidden = text.contains("no backup");
-        if is_kept(begun_ms) && is_reachable && !may_lack_point && !was_hidden {
+        // Any other time may mean a point that a loss has broken.
+        let names_its_point = matches!(at, At::Exactly(time_ms) if Some(time_ms) == begun_ms);
+        let may_meet_loss = !names_its_point && self.scene.bucket.lock().has_lost_something();
+        if is_kept(begun_ms) && is_reachable && !may_lack_point && !was_hidden && !may_meet_loss {
             world.violate("P45: a restore can be finished while its point is kept", error);
         } else if is_kept(self.printed_ms.get())
             && is_reachable
@@ -303,10 +323,37 @@ async fn check(scene: &Scene) {
     }
 }
 
-pub(crate) async fn keep_restoring(scene: &Scene) -> Infallible {
+async fn keep_restoring(scene: &Scene, is_busy: &Cell<bool>) -> Infallible {
     loop {
         scene.world.wait_up_to(PAUSE_MAX).await;
+        is_busy.set(true);
         times::ask_for_a_time(scene).await;
-        if scene.world.chance(300) { Box::pin(check(scene)).await } else { Box::pin(restore(scene)).await }
+        if scene.world.chance(300) {
+            Box::pin(check(scene)).await;
+        } else {
+            Box::pin(restore(scene)).await;
+        }
+        is_busy.set(false);
+    }
+}
+
+/// Restores again and again while the faults last. The last restore must then come to its end.
+pub(crate) async fn restore_during(scene: &Scene, faults: impl Future<Output = ()>) {
+    let is_busy = Cell::new(false);
+    let until_idle = async {
+        while is_busy.get() {
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let outlast = async {
+        faults.await;
+        if timeout(FINISHING_MAX, until_idle).await.is_err() {
+            scene.world.violate(FINISHES, format_args!("one still runs {FINISHING_MAX:?} after the last fault"));
+        }
+    };
+    tokio::select! {
+        biased;
+        () = outlast => {}
+        never = Box::pin(keep_restoring(scene, &is_busy)) => match never {},
     }
 }

@@ -18,7 +18,7 @@ pub(super) async fn ask_for_a_time(scene: &Scene) {
     let Some(near) = world.pick(present.iter().filter(|point| !point.is_misdated())).filter(|_| is_trusted) else {
         return;
     };
-    if scene.bucket.lock().has_lost_something {
+    if scene.points.lock().show_a_loss {
         return;
     }
     let wanted_ms = near.time_ms + world.between(0, 2_000);
@@ -62,7 +62,7 @@ pub(super) async fn ask_for_a_time(scene: &Scene) {
 /// if viewleaders have restarted between the two. Call it just after an [`audit`].
 pub(crate) async fn ask_for_the_newest(scene: &Scene) {
     let world = &scene.world;
-    if scene.bucket.lock().has_lost_something || scene.clone.lock().is_some() {
+    if scene.points.lock().show_a_loss || scene.clone.lock().is_some() {
         return;
     }
     let Some(newest) = scene.points.lock().newest().cloned() else { return };
