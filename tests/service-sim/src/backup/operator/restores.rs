@@ -118,6 +118,7 @@ impl Job<'_> {
             let outcome =
                 if number < DISTURBED_RUNS { self.run_disturbed(at).await } else { Some(Box::pin(self.run(at)).await) };
             let has_changed = self.destination.lock().keys() != before_run;
+            let has_met_fault = self.scene.bucket.lock().troubled_reads != troubled_reads;
             let printed_ms = self.printed_ms.get();
             let text = outcome.as_ref().map(|outcome| outcome.as_ref().copied().map_err(Error::to_string));
             world.trace(format_args!("restore {:?} {at:?} of {:?}: {text:?}", self.what, printed_ms.map(seconds)));
@@ -144,6 +145,8 @@ impl Job<'_> {
                 Some(Err(Error::OtherPointUnfinished { point_ms })) => at = At::Exactly(point_ms),
                 Some(Err(error)) if has_changed => return world.violate("P45: an error tells the way on", error),
                 Some(Err(error)) if is_passing(&error) => {}
+                // The error may name a lost object first, although a passing fault is the cause. A run without a fault will tell.
+                Some(Err(_)) if has_met_fault && self.scene.bucket.lock().has_lost_something() => {}
                 // A whole restore that has begun names its own point when it is given another.
                 Some(Err(error)) if begun_ms.is_some() && matches!(at, At::Last) && asks_to_choose(&error) => {
                     audit(self.scene).await;
@@ -156,7 +159,7 @@ impl Job<'_> {
                 }
                 Some(Err(error)) => return self.judge_refusal(&error, at, begun_ms).await,
             }
-            if number >= DISTURBED_RUNS && self.scene.bucket.lock().troubled_reads == troubled_reads {
+            if number >= DISTURBED_RUNS && !has_met_fault {
                 calm_runs += 1;
             }
             if calm_runs == CALM_RUNS_MAX {
