@@ -1,6 +1,6 @@
 //! Objects below a prefix in a bucket of S3. The usual variables of AWS give the endpoint, the region and the credentials.
 
-use super::Objects;
+use super::objects::Objects;
 use async_trait::async_trait;
 use bytes::Bytes;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};

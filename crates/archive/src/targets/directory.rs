@@ -3,7 +3,7 @@
 //! The caller's thread allocates and frees all large buffers. If one thread allocates a buffer and another frees it, the allocator
 //! keeps the memory until the first thread has allocated a hundred more. With a pool of threads, that adds up to gigabytes.
 
-use super::Objects;
+use super::objects::Objects;
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -82,7 +82,7 @@ fn list(directory: &Path) -> io::Result<BTreeMap<String, u64>> {
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if super::is_clutter(&name) {
+        if super::clutter::is_clutter(&name) {
             continue;
         }
         let Some(metadata) = unless_missing(fs::metadata(entry.path()))? else { continue };

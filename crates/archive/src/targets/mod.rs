@@ -3,25 +3,25 @@
 mod bucket;
 mod clutter;
 mod directory;
+mod objects;
 mod patience;
 mod spelling;
 
 pub use clutter::is_clutter;
+pub use objects::Objects;
 
 use crate::block::Block;
 use crate::error::{Error, random};
 use crate::pack::{self, Key, Label, Pack, Seal, TRAILER_BYTES};
-use async_trait::async_trait;
 use bucket::Bucket;
 use bytes::Bytes;
 use directory::Directory;
-use patience::Load;
+use patience::{Load, Patience};
 use spelling::Place;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 const BLOCK_BYTES: usize = 1 << 20;
 /// Packs are small, because an archiver holds a few of them in memory.
@@ -29,28 +29,12 @@ const BLOCKS_PER_PACK: u64 = 16;
 /// The end of a pack that is read first. It has the whole index, unless the cluster has many partitions.
 const TAIL_BYTES: u64 = 8 << 10;
 
-/// A flat set of named objects. Each error is the cause in one line.
-#[async_trait]
-pub trait Objects: Send + Sync {
-    /// The names of all objects, with their sizes. The list may be out of date.
-    async fn list(&self) -> Result<BTreeMap<String, u64>, String>;
-
-    /// `None` if there is no such object.
-    async fn read(&self, name: &str, range: Range<u64>) -> Result<Option<Vec<u8>>, String>;
-
-    /// The object appears whole or not at all, and is durable then. It may appear although this fails.
-    async fn write(&self, name: &str, bytes: Bytes) -> Result<(), String>;
-
-    /// It also succeeds if there is no such object.
-    async fn delete(&self, name: &str) -> Result<(), String>;
-}
-
 #[derive(Clone)]
 pub struct Target {
     name: String,
     place: String,
     objects: Arc<dyn Objects>,
-    is_line_slow: Arc<AtomicBool>,
+    patience: Patience,
     directory: Option<Directory>,
     key: Option<Key>,
     block_bytes: usize,
@@ -84,8 +68,8 @@ impl Target {
         Target {
             name,
             place: String::new(),
+            patience: Patience::with(objects.clone()),
             objects,
-            is_line_slow: Arc::default(),
             directory: None,
             key,
             block_bytes,
@@ -160,7 +144,7 @@ impl Target {
     /// # Errors
     /// [`Error::Target`], [`Error::Silent`].
     pub async fn list(&self) -> Result<BTreeMap<String, u64>, Error> {
-        let mut listed = self.ask("list its objects", Load::Listing, || self.objects.list()).await?;
+        let mut listed = self.patience.ask("list its objects", Load::Listing, || self.objects.list()).await?;
         listed.retain(|name, _| !is_clutter(name));
         Ok(listed)
     }
@@ -172,8 +156,21 @@ impl Target {
             return Ok(Vec::new());
         }
         let load = Load::Bytes(range.end - range.start);
-        let bytes = self.ask(&format!("read {name}"), load, || self.objects.read(name, range.clone())).await?;
+        let bytes = self.patience.ask(&format!("read {name}"), load, || self.objects.read(name, range.clone())).await?;
         bytes.ok_or_else(|| Error::Missing(name.to_owned()))
+    }
+
+    /// See [`Patience::insist`].
+    pub(crate) async fn insist<'a, T, F>(
+        &self,
+        name: &str,
+        names: impl Iterator<Item = &'a String>,
+        read: impl Fn() -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        self.patience.insist(name, names, read).await
     }
 
     /// Reads the index of a pack that has this size.
@@ -195,11 +192,11 @@ impl Target {
 
     pub(crate) async fn write(&self, name: &str, bytes: &Bytes) -> Result<(), Error> {
         let load = Load::Bytes(bytes.len() as u64);
-        self.ask(&format!("write {name}"), load, || self.objects.write(name, bytes.clone())).await
+        self.patience.ask(&format!("write {name}"), load, || self.objects.write(name, bytes.clone())).await
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
-        self.ask(&format!("delete {name}"), Load::Bytes(0), || self.objects.delete(name)).await
+        self.patience.ask(&format!("delete {name}"), Load::Bytes(0), || self.objects.delete(name)).await
     }
 
     /// Deletes what a crash has left of a write.

@@ -3,12 +3,13 @@
 //! A request without an answer may be lost, or on a slow line. A read that fails may concern its object, or the whole target. In both
 //! cases, a small request to another object tells which it is.
 
-use super::Target;
+use super::objects::Objects;
 use crate::error::Error;
 use crate::pack::RESERVE;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -44,7 +45,18 @@ impl Load {
     }
 }
 
-impl Target {
+/// The time limits for the requests to one target. Clones share what they have learned about its line.
+#[derive(Clone)]
+pub(super) struct Patience {
+    objects: Arc<dyn Objects>,
+    is_line_slow: Arc<AtomicBool>,
+}
+
+impl Patience {
+    pub(super) fn with(objects: Arc<dyn Objects>) -> Patience {
+        Patience { objects, is_line_slow: Arc::default() }
+    }
+
     /// Sends a request. If it runs out of time although the target answers others, it is sent again with more time.
     pub(super) async fn ask<T, F>(&self, what: &str, load: Load, request: impl Fn() -> F) -> Result<T, Error>
     where
@@ -82,7 +94,7 @@ impl Target {
     ///
     /// # Errors
     /// [`Error::Unreadable`] if they are. Otherwise the error of the read.
-    pub(crate) async fn insist<'a, T, F>(
+    pub(super) async fn insist<'a, T, F>(
         &self,
         name: &str,
         names: impl Iterator<Item = &'a String>,
