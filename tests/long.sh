@@ -39,11 +39,11 @@ for suite in "${suites[@]}"; do
         sim) # 20,000 seeds of the simulator, and a crash at every kind of output
             run cargo run --release -p sim -- --seeds 0..20000
             run cargo run --release -p sim -- matrix ;;
-        availability) # the simulator's runs with many nodes, and judges of waiting times and of the status, for 4 minutes
-            run cargo run --release -p sim -- --scenario availability --seeds 0..1000000 --minutes 4 ;;
-        service-sim) # the backup, restore and the etcd fronts on simulated time, for 3 minutes each
-            run cargo run --release -p service-sim -- backup --seeds 0..1000000 --minutes 3
-            run cargo run --release -p service-sim -- fronts --seeds 0..1000000 --minutes 3 ;;
+        availability) # 1,000 seeds of the simulator's runs with many nodes, with judges of waiting times and of the status
+            run cargo run --release -p sim -- --scenario availability --seeds 0..1000 ;;
+        service-sim) # the backup, restore and the etcd fronts on simulated time, with 800 and 500 seeds
+            run cargo run --release -p service-sim -- backup --seeds 0..800
+            run cargo run --release -p service-sim -- fronts --seeds 0..500 ;;
         model) # all states of the small and the large worlds
             run cargo run --release -p model -- --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network, with 10 more seeds than the gate

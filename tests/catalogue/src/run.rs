@@ -95,7 +95,8 @@ impl Programs {
             // A part of the workspace has other features, so its dependencies are compiled again. That pays only for a small part.
             let chosen = match packages.len() {
                 ..=FEW_PACKAGES => packages.iter().flat_map(|name| ["-p", name]).collect(),
-                _ => vec!["--workspace", "--exclude", "fuzz", "--tests"],
+                // The copy's own runner would replace this program in the target directory.
+                _ => vec!["--workspace", "--exclude", "fuzz", "--exclude", "catalogue", "--tests"],
             };
             for Program { package, target, executable, directory } in
                 cargo(copy, target, "test", ["--no-run"].into_iter().chain(chosen))?
