@@ -22,7 +22,8 @@ async fn change_view(cluster: &Cluster, nonce: u64) -> types::Epoch {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_on_an_old_copy_catches_up_in_an_idle_group() {
     let mut cluster = Cluster::started(3);
-    let follower = (cluster.leader().await + 1) % 3;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
     let (data, copy) = (cluster.data_dir(follower), cluster.directory.path().join("copy"));
     Watcher::new(&cluster.members[follower]).await.view_where(|_| true).await;
     cluster.members[follower].kill().await;
@@ -38,6 +39,8 @@ async fn a_follower_on_an_old_copy_catches_up_in_an_idle_group() {
     copy_directory(&copy, &data);
     cluster.members[follower].start();
     Watcher::new(&cluster.members[follower]).await.view_where(|view| view.epoch >= epoch).await;
+    // In a debug build, an assertion of openraft would end the leader, and the next one would help the follower.
+    cluster.members[leader].client().status(v1::StatusRequest {}).await.expect("the leader runs");
 }
 
 /// Reaches one member through a proxy.
