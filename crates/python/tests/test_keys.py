@@ -181,7 +181,7 @@ def test_a_cursor_of_release_0_6_resumes(tmp_path, monkeypatch):
     """Programs have stored such texts: `PARTITION:POSITION` for each partition of the watch."""
     monkeypatch.setenv("DHT_PARTITIONS", "4")
     with playground(tmp_path, 15700, "--leaders", "1", "--storage", "1") as cluster, ringleader.Client(cluster.leaders) as db:
-        partition = json.loads(cluster.dhtctl("locate {tag}/k --json").stdout)["partition"]
+        partition = json.loads(cluster.dhtctl("route {tag}/k --json").stdout)["partition"]
         version = db.put("{tag}/k", "seen")
         db.put("{tag}/k", "missed")
         assert db.watch("{tag}/k", after=f"{partition}:{version}").next(30).value == b"missed"
