@@ -118,7 +118,10 @@ impl Dispatcher {
             if failure.code == Unknown && !operation.changes() {
                 failure.code = Unavailable;
             }
-            may_be_done |= failure.code == Unknown;
+            if failure.code == Unknown {
+                may_be_done = true;
+                operation.answer_was_lost();
+            }
             let is_momentary = match failure.code {
                 NotPrimary | Unavailable | Conflict | Unknown => self.node.status().is_some(),
                 Overloaded => {
@@ -182,10 +185,10 @@ fn restamp(operation: &mut ClientOperation, suggested: Stamp) -> bool {
 }
 
 /// P29 (honest outcomes): if an attempt finds nothing to do, an earlier one may have done it, or may still arrive. But one
-/// that is fenced would meet the same newer token.
+/// that is fenced would meet the same newer token. P71 (settled retries): and it would get the outcome that is logged.
 fn settles_earlier_attempts(answer: &Answer) -> bool {
     match answer {
-        Answer::Written { .. } | Answer::Fenced { .. } => true,
+        Answer::Written { .. } | Answer::Fenced { .. } | Answer::Transacted { is_logged: true, .. } => true,
         Answer::Transacted { outcome, .. } => outcome.results.iter().any(OperationResult::has_changed),
         _ => false,
     }

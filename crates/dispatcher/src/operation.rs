@@ -6,7 +6,7 @@ use types::{
     Excerpt, Mutation, OnFailure, PageQuery, PartitionId, RecordKind, RequestId, Stamp, Transaction,
     TransactionOperation, namespaces,
 };
-use wire::requests::{ClientOperation, ExpiredKeys};
+use wire::requests::{ClientOperation, ExpiredKeys, LogOutcome};
 
 /// A [`ClientOperation`] before the dispatcher has checked its limits and given it an ID.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ impl Operation {
             }
             Operation::Transact(transaction, on_failure) => {
                 let (id, stamp) = identity();
-                ClientOperation::Transact(Box::new(transaction), on_failure, id, stamp)
+                ClientOperation::Transact(Box::new(transaction), on_failure, LogOutcome::IfChanged, id, stamp)
             }
             Operation::List { partition, prefix, after, keys_max, bytes_max } => {
                 let (kind, records_max) = (RecordKind::User, keys_max.min(types::limits::PAGE_RECORDS_MAX));

@@ -162,6 +162,8 @@ pub enum Answer {
         durable_on: u32,
         /// The term of the home's primary.
         term: Term,
+        /// P71 (settled retries): the outcome is in the log with the request's ID, so no other attempt can have another one.
+        is_logged: bool,
     },
     /// The keys of [`Event::ReadKeys`](crate::Event::ReadKeys) in the same order, all as of one instant.
     Keys(Vec<KeyVersion>),

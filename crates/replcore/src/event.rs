@@ -41,6 +41,8 @@ pub struct TransactionProposal {
     pub parts: Vec<(PartitionId, TransactionPart)>,
     /// Only the home needs to know this.
     pub on_failure: OnFailure,
+    /// P71 (settled retries): log the outcome even if nothing changes.
+    pub logs_outcome: bool,
     /// As in [`Proposal::forget_before`].
     pub forget_before: Stamp,
 }

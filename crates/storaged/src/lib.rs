@@ -62,6 +62,8 @@ mod store;
 pub use basics::config::Config;
 pub use basics::error::Error;
 pub use engine::EngineKind;
+pub use grpc::leaders::KnownView;
+pub use messaging::outbox::responses::to_wire as response_to_wire;
 pub use process::cli;
 pub use process::node::run;
 pub use stopped::keys::{StoredKey, StoredKeys};

@@ -72,7 +72,7 @@ struct Flags {
 
 impl Flags {
     fn config(self, environment: Environment) -> Result<Config, Failure> {
-        let environment = Environment { host_identity: self.common.host_identity(), ..environment };
+        let environment = self.common.applied_to(environment);
         let advertise = self.advertise.unwrap_or_else(|| self.listen.clone());
         let partitions = PartitionCount::new(self.partitions).ok_or_else(|| {
             let why = "the number of partitions is a power of two from 1 to 65536";

@@ -4,9 +4,7 @@ use crate::certificates::{self, OwnCertificate};
 use crate::history_keeper::HistoryKeeper;
 use crate::identity::{self, Opened};
 use crate::introductions::Introductions;
-use crate::network::KEEPALIVE_INTERVAL;
-use crate::network::KEEPALIVE_TIMEOUT;
-use crate::network::{HostNetwork, Network};
+use crate::network::{HostNetwork, KEEPALIVE_INTERVAL, Network};
 use crate::raft::{self, Group, GroupOptions};
 use crate::services::{CoordinationService, LeadersService, show_metrics};
 use crate::task_keeper::TaskKeeper;
@@ -37,7 +35,7 @@ use tonic::transport::server::Connected;
 use types::ClusterId;
 use types::limits::MESSAGE_BYTES_MAX;
 use viewcore::{Bootstrap, ClusterState, LeaderSettings};
-use wire::connection::STREAMS_MAX;
+use wire::connection::{PATIENT_KEEP_ALIVE_TIMEOUT, STREAMS_MAX};
 use wire::v1::console_server::ConsoleServer;
 use wire::v1::coordination_server::CoordinationServer;
 use wire::v1::identity_server::IdentityServer;
@@ -326,7 +324,7 @@ fn serve_grpc<C: Connection>(
             .map_err(|error| Error::Raft(format!("invalid gRPC descriptors: {error}")))?;
         tonic::transport::Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+            .http2_keepalive_timeout(Some(PATIENT_KEEP_ALIVE_TIMEOUT))
             .max_concurrent_streams(STREAMS_MAX)
             .add_service(Guarded(gate.clone(), BoundedRequests(leaders)))
             .add_service(Guarded(gate.clone(), BoundedRequests(coordination)))

@@ -13,7 +13,7 @@ impl Call {
         match self {
             Call::KvStream | Call::KvCall | Call::KvWatch | Call::CoordinationCoordinate => Needs::Permissions,
             Call::ScratchPrint | Call::ScratchSet | Call::ScratchGet | Call::ScratchList => Needs::Permissions,
-            Call::RelayPing => Needs::User,
+            Call::RelayPing | Call::RelayClientTunnel => Needs::User,
             Call::KvSizes | Call::LeadersGetView | Call::LeadersWatchView => Needs::User,
             Call::LeadersStatus | Call::LeadersMoves => Needs::User,
             // A new host proves itself with a join token.

@@ -11,6 +11,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// If the other end disappears without closing the connection, it is given up after interval plus timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// On a client's thin line, a ping waits behind the data that was sent before it. Whoever must notice a silence sooner
+/// watches the connection's [`Meter`](crate::Meter).
+pub const PATIENT_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The limit for such a watcher.
+pub const SILENCE_MAX: Duration = KEEP_ALIVE_INTERVAL.saturating_add(KEEP_ALIVE_TIMEOUT);
 /// HTTP/2 flow control should not slow anything down: a window holds several batches. But a server that doesn't read from a
 /// client for a while has to keep as much, for each connection.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
@@ -46,11 +51,11 @@ pub fn check_address(address: &str) -> Result<(), String> {
     endpoint(address).map(|_| ())
 }
 
-/// A server with the same settings as [`endpoint`].
+/// A server whose settings fit those of [`endpoint`].
 pub fn server() -> Server {
     Server::builder()
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
+        .http2_keepalive_timeout(Some(PATIENT_KEEP_ALIVE_TIMEOUT))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)

@@ -6,12 +6,14 @@
 //! The look-up of the name, the connection and the TLS handshake each have their own time limit.
 
 use crate::link::Link;
-use crate::names::look_up;
+use crate::names::{Names, look_up};
 use crate::routes::Routes;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use std::fmt::Debug;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tls::{Credentials, Expected, Identity, Stream};
@@ -20,8 +22,19 @@ use tonic::codegen::{Service, http};
 use tonic::transport::{Channel, Endpoint, Error};
 
 /// Bounds the wait for a machine that is down. A running machine refuses immediately if nothing listens on the port.
-const CONNECTION_MAX: Duration = Duration::from_millis(500);
+pub const CONNECTION_MAX: Duration = Duration::from_millis(500);
 const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
+
+/// Opens connections in place of the system: the client library chooses its ways, and a simulation has its own network.
+pub trait Dial: Debug + Send + Sync {
+    /// A connection to `HOST:PORT` on which nothing was said yet.
+    fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Link>>;
+
+    /// What a time limit for a few round trips has to be on this network, if `limit` is enough for a near server.
+    fn stretch(&self, limit: Duration) -> Duration {
+        limit
+    }
+}
 
 /// How a process connects to others. Clones share the credentials.
 #[derive(Clone, Debug, Default)]
@@ -32,11 +45,27 @@ pub struct Connector {
     expected: Expected,
     /// `None`: all connections are direct.
     routes: Option<Routes>,
+    dial: Option<Arc<dyn Dial>>,
+    names: Option<Arc<Names>>,
 }
 
 impl Connector {
     pub fn new(local_address: Option<IpAddr>, credentials: Credentials) -> Connector {
-        Connector { local_address, credentials, expected: Expected::Server, routes: None }
+        Connector { local_address, credentials, expected: Expected::Server, routes: None, dial: None, names: None }
+    }
+
+    /// Gets its connections from `dial`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dialing(&self, dial: Arc<dyn Dial>) -> Connector {
+        Connector { dial: Some(dial), ..self.clone() }
+    }
+
+    /// Shares no table of host names with the rest of the process. A forked child may have inherited that one locked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_own_names(&self) -> Connector {
+        Connector { names: Some(Names::of_system()), ..self.clone() }
     }
 
     /// Connects through a relay where `routes` say so.
@@ -86,7 +115,8 @@ impl Connector {
         if !self.credentials.are_installed() {
             return Ok(self.credentials.plain(plain));
         }
-        match within(HANDSHAKE_MAX, "TLS handshake", self.credentials.connect(plain, &self.expected)).await {
+        let limit = self.dial.as_ref().map_or(HANDSHAKE_MAX, |dial| dial.stretch(HANDSHAKE_MAX));
+        match within(limit, "TLS handshake", self.credentials.connect(plain, &self.expected)).await {
             // While a cluster is moved to TLS, some of its servers have no certificate yet.
             Err(error) if self.credentials.connect_plain() => {
                 tracing::debug!(address, %error, "connecting without encryption");
@@ -101,9 +131,22 @@ impl Connector {
     /// # Errors
     /// If the server can't be reached.
     pub async fn dial(&self, address: &str) -> io::Result<Link> {
-        match &self.routes {
-            Some(routes) => Link::routed(routes, address, self.dial_directly(address)).await,
-            None => self.dial_directly(address).await.map(Link::direct),
+        match (&self.dial, &self.routes) {
+            (Some(dial), _) => dial.dial(address).await,
+            (None, Some(routes)) => Link::routed(routes, address, self.dial_directly(address)).await,
+            (None, None) => self.dial_directly(address).await.map(Link::direct),
+        }
+    }
+
+    /// As [`Connector::dial`], but it follows no [`Routes`], and gives each machine this long to answer.
+    ///
+    /// # Errors
+    /// If the server can't be reached.
+    #[doc(hidden)]
+    pub async fn dial_within(&self, address: &str, limit: Duration) -> io::Result<Link> {
+        match &self.dial {
+            Some(dial) => within(limit, "connection", dial.dial(address)).await,
+            None => self.open_socket(address, limit).await.map(Link::direct),
         }
     }
 
@@ -112,9 +155,13 @@ impl Connector {
     /// # Errors
     /// If the server can't be reached.
     pub async fn dial_directly(&self, address: &str) -> io::Result<TcpStream> {
+        self.open_socket(address, CONNECTION_MAX).await
+    }
+
+    async fn open_socket(&self, address: &str, limit: Duration) -> io::Result<TcpStream> {
         let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-        for target in look_up(address).await? {
-            match within(CONNECTION_MAX, "connection", self.dial_one(target)).await {
+        for target in look_up(self.names.as_ref(), address).await? {
+            match within(limit, "connection", self.dial_one(target)).await {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
                     return Ok(stream);

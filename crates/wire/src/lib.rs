@@ -9,6 +9,7 @@
 //! - [`Backoff`]: growing pauses between the attempts of a retry loop
 //! - [`connector`]: opens connections, encrypted where the cluster demands it
 //! - [`routes`], [`tunnel`] and [`Link`]: connections that go through another server
+//! - [`Meter`]: tells a slow connection from a silent one
 //! - [`pinger`]: finds out whether a server answers
 //! - [`foreign_servers`]: makes sure that calls reach the right cluster
 //! - [`MemberRole`]: the role of a viewleader
@@ -35,6 +36,7 @@ pub mod health;
 pub mod lifetimes;
 mod link;
 mod member_role;
+pub mod meter;
 mod names;
 pub mod operations;
 pub mod pinger;
@@ -60,3 +62,4 @@ pub use connector::Connector;
 pub use convert::Malformed;
 pub use link::Link;
 pub use member_role::MemberRole;
+pub use meter::Meter;

@@ -3,11 +3,13 @@
 use crate::routes::Routes;
 use crate::tunnel;
 use futures::FutureExt;
+use std::fmt::Debug;
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::coop::unconstrained;
@@ -19,10 +21,14 @@ const FIRST_BYTE_MAX: Duration = Duration::from_millis(150);
 /// How long a relay may take to reach the server.
 const TUNNEL_MAX: Duration = Duration::from_secs(1);
 
+trait Io: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Io for T {}
+
 /// If it was opened with [`Routes`], it fails as soon as the way to its server changes.
 #[derive(Debug)]
 pub struct Link {
-    io: Either<TcpStream, DuplexStream>,
+    io: Either<TcpStream, Box<dyn Io>>,
     /// Dropped when the first byte arrives.
     unanswered: Option<oneshot::Sender<()>>,
     rerouted: Option<oneshot::Receiver<()>>,
@@ -31,6 +37,16 @@ pub struct Link {
 impl Link {
     pub(crate) fn direct(stream: TcpStream) -> Link {
         Link { io: Either::Left(stream), unanswered: None, rerouted: None }
+    }
+
+    /// For a [`Dial`](crate::connector::Dial).
+    pub fn over(stream: impl AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin + 'static) -> Link {
+        Link { io: Either::Right(Box::new(stream)), unanswered: None, rerouted: None }
+    }
+
+    /// Where the name has led, if this is a socket.
+    pub fn peer_address(&self) -> Option<SocketAddr> {
+        if let Either::Left(stream) = &self.io { stream.peer_addr().ok() } else { None }
     }
 
     /// Connects the way that `routes` say. `direct` is only run if there is no relay.
@@ -44,7 +60,8 @@ impl Link {
         tokio::spawn(suspect_until(answered, routes.clone(), address.to_owned()));
         let opening = async {
             let Some(relay) = relay else { return direct.await.map(Either::Left) };
-            timeout(TUNNEL_MAX, tunnel::open(relay.channel, address).boxed()).await?.map(Either::Right)
+            let tunnel = timeout(TUNNEL_MAX, tunnel::open(relay.channel, address).boxed()).await??;
+            Ok(Link::over(tunnel).io)
         };
         let suspect_unless_refused = |error: &io::Error| {
             if error.kind() != io::ErrorKind::ConnectionRefused {

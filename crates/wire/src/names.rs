@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -19,56 +19,56 @@ const NAMES_MAX: usize = 16_384;
 
 type Answer = Result<Vec<SocketAddr>, String>;
 
-/// The addresses of `HOST:PORT`.
+/// The addresses of `HOST:PORT`. Without `names`, those of the whole process are used.
 ///
 /// # Errors
 /// If the look-up fails or takes too long.
-pub(crate) async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
-    static NAMES: LazyLock<Names> = LazyLock::new(|| {
-        Names::new(|address| address.to_socket_addrs().map(Iterator::collect).map_err(|error| error.to_string()))
-    });
+pub(crate) async fn look_up(names: Option<&Arc<Names>>, address: &str) -> io::Result<Vec<SocketAddr>> {
+    static OF_PROCESS: LazyLock<Arc<Names>> = LazyLock::new(Names::of_system);
     match address.parse() {
         Ok(numeric) => Ok(vec![numeric]),
         // It stands for a server whose old address must not be used. No such server runs, as far as anybody knows.
         Err(_) if types::view::is_unknown_address(address) => Err(io::ErrorKind::ConnectionRefused.into()),
-        Err(_) => NAMES.look_up(address).await,
+        Err(_) => names.unwrap_or_else(|| &OF_PROCESS).look_up(address).await,
     }
 }
 
-struct Names {
+#[derive(Debug)]
+pub(crate) struct Names {
     /// Blocks.
     ask: fn(&str) -> Answer,
     known: Mutex<BTreeMap<String, Name>>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Name {
     last: Option<Vec<SocketAddr>>,
-    /// All callers share one look-up. It has the ID of its process, because a forked one lacks its thread.
-    running: Option<(u32, watch::Receiver<Option<Answer>>)>,
+    /// All callers share one look-up.
+    running: Option<watch::Receiver<Option<Answer>>>,
 }
 
 impl Names {
-    fn new(ask: fn(&str) -> Answer) -> Names {
-        Names { ask, known: Mutex::default() }
+    fn new(ask: fn(&str) -> Answer) -> Arc<Names> {
+        Arc::new(Names { ask, known: Mutex::default() })
+    }
+
+    pub(crate) fn of_system() -> Arc<Names> {
+        Names::new(|address| address.to_socket_addrs().map(Iterator::collect).map_err(|error| error.to_string()))
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, Name>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn look_up(&'static self, address: &str) -> io::Result<Vec<SocketAddr>> {
+    async fn look_up(self: &Arc<Names>, address: &str) -> io::Result<Vec<SocketAddr>> {
         let (last, mut running) = {
             let mut known = self.known();
             if known.len() >= NAMES_MAX {
                 known.clear();
             }
             let name = known.entry(address.to_owned()).or_default();
-            let running = match name.running.take() {
-                Some((process, running)) if process == std::process::id() => running,
-                _ => self.begin(address)?,
-            };
-            name.running = Some((std::process::id(), running.clone()));
+            let running = name.running.take().map_or_else(|| self.begin(address), Ok)?;
+            name.running = Some(running.clone());
             (name.last.clone(), running)
         };
         let patience = if last.is_some() { FRESH_ANSWER_MAX } else { LOOK_UP_MAX };
@@ -83,11 +83,11 @@ impl Names {
     }
 
     /// Not on the runtime's threads for blocking work: a program that ends would wait for them.
-    fn begin(&'static self, address: &str) -> io::Result<watch::Receiver<Option<Answer>>> {
-        let ((tell, running), address) = (watch::channel(None), address.to_owned());
+    fn begin(self: &Arc<Names>, address: &str) -> io::Result<watch::Receiver<Option<Answer>>> {
+        let ((tell, running), names, address) = (watch::channel(None), self.clone(), address.to_owned());
         std::thread::Builder::new().name("look-up".into()).spawn(move || {
-            let answer = (self.ask)(&address);
-            if let Some(name) = self.known().get_mut(&address) {
+            let answer = (names.ask)(&address);
+            if let Some(name) = names.known().get_mut(&address) {
                 name.running = None;
                 name.last = answer.clone().ok().or(name.last.take());
             }
@@ -114,11 +114,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_slow_name_server_delays_only_the_first_connection() {
-        static NAMES: LazyLock<Names> = LazyLock::new(|| Names::new(slow_server));
-        assert!(timeout(Duration::from_millis(10), NAMES.look_up("a:1")).await.is_err());
-        assert_eq!(NAMES.look_up("a:1").await.unwrap()[0].port(), 1, "the first look-up has gone on");
-        assert_eq!(NAMES.look_up("a:1").await.unwrap()[0].port(), 1, "the last answer stands in");
-        let error = NAMES.look_up("nowhere:1").await.unwrap_err();
+        let names = Names::new(slow_server);
+        assert!(timeout(Duration::from_millis(10), names.look_up("a:1")).await.is_err());
+        assert_eq!(names.look_up("a:1").await.unwrap()[0].port(), 1, "the first look-up has gone on");
+        assert_eq!(names.look_up("a:1").await.unwrap()[0].port(), 1, "the last answer stands in");
+        let error = names.look_up("nowhere:1").await.unwrap_err();
         assert_eq!(error.to_string(), "the look-up of the name `nowhere` failed: no such name");
     }
 }

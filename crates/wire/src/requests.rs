@@ -131,11 +131,20 @@ pub enum ClientOperation {
     /// Writes a key. The ID and the timestamp identify retries.
     Mutate(Mutation, RequestId, Stamp),
     /// Changes or reads several keys atomically. The ID and the timestamp identify retries.
-    Transact(Box<Transaction>, OnFailure, RequestId, Stamp),
+    Transact(Box<Transaction>, OnFailure, LogOutcome, RequestId, Stamp),
     /// Reads several keys of one partition at the same instant. There is at least one key.
     Collect(Vec<Bytes>),
     /// Reads a page of a partition's keys.
     Scan(PartitionId, PageQuery, ExpiredKeys),
+}
+
+/// P71 (settled retries): when a transaction's outcome goes into the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum LogOutcome {
+    #[default]
+    IfChanged,
+    /// For a retry after a lost answer.
+    Always,
 }
 
 /// P31 (expired keys): what a scan does with keys whose TTL is over. It never shows them.
@@ -180,6 +189,13 @@ impl ClientOperation {
             ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::Scan(..) => false,
             ClientOperation::Mutate(..) => true,
             ClientOperation::Transact(transaction, ..) => !transaction.is_read_only(),
+        }
+    }
+
+    /// P71 (settled retries): an attempt may have taken effect, so the next ones must settle whether it did.
+    pub fn answer_was_lost(&mut self) {
+        if let ClientOperation::Transact(_, _, log, ..) = self {
+            *log = LogOutcome::Always;
         }
     }
 
@@ -281,8 +297,9 @@ impl ClientOperation {
                     }
                 }
             }
-            ClientOperation::Transact(transaction, on_failure, id, stamp) => {
-                let transact = v1::Transact { request: Self::request_id(id, stamp), ..(*transaction).into() };
+            ClientOperation::Transact(transaction, on_failure, log, id, stamp) => {
+                let (request, log_outcome) = (Self::request_id(id, stamp), log == LogOutcome::Always);
+                let transact = v1::Transact { request, log_outcome, ..(*transaction).into() };
                 match on_failure {
                     OnFailure::Continue => v1::request::Operation::Transact(transact),
                     OnFailure::Cancel => v1::request::Operation::TransactAllOrNothing(transact),
@@ -302,7 +319,8 @@ impl ClientOperation {
         };
         let transaction = |transact: v1::Transact, on_failure| {
             let (id, stamp) = identity(transact.request)?;
-            Ok(ClientOperation::Transact(Box::new(transact.try_into()?), on_failure, id, stamp))
+            let log = if transact.log_outcome { LogOutcome::Always } else { LogOutcome::IfChanged };
+            Ok(ClientOperation::Transact(Box::new(transact.try_into()?), on_failure, log, id, stamp))
         };
         let operation = match required(operation, crate::error_texts::OPERATION)? {
             Wire::Transact(transact) => return transaction(transact, OnFailure::Continue),

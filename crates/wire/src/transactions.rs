@@ -20,6 +20,7 @@ impl From<Transaction> for v1::Transact {
             then: steps(transaction.then),
             otherwise: steps(transaction.otherwise),
             request: None,
+            log_outcome: false,
             fence: transaction.fence.as_ref().map(fence_to_wire),
         }
     }

@@ -1,31 +1,59 @@
-//! A connection through a relay: its bytes travel as messages of the call `Relay/Tunnel`.
+//! A connection through a relay: its bytes travel as messages of the call `Relay/Tunnel` or `Relay/ClientTunnel`.
 
 use crate::connection::status_text;
+use crate::foreign_servers::for_cluster;
+use crate::sender::signed;
 use crate::v1::TunnelPiece;
 use crate::v1::relay_client::RelayClient;
 use bytes::BytesMut;
 use futures::{Stream, StreamExt, stream};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
-use tonic::Streaming;
 use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+use types::ClusterId;
+use types::access::Sender;
 
-const DATA_BYTES_MAX: usize = 64 << 10;
-/// The longest message of a tunnel.
-pub const PIECE_BYTES_MAX: usize = DATA_BYTES_MAX + 1024;
+/// A piece is passed on when it is complete. On a thin line, longer ones would make the connection look silent in between.
+const DATA_BYTES_MAX: usize = 16 << 10;
+/// The longest message of a tunnel that is accepted.
+pub const PIECE_BYTES_MAX: usize = 65 << 10;
 
-/// Asks the relay at the other end of `channel` for a connection to `target`.
+/// Asks the relay at the other end of `channel` for a storage node's connection to `target`.
 ///
 /// # Errors
 /// If the relay refuses, or can't reach the target either.
 pub async fn open(channel: Channel, target: &str) -> io::Result<DuplexStream> {
-    let (ours, theirs) = tokio::io::duplex(DATA_BYTES_MAX);
+    let opened = open_as(None, channel, target).await;
+    opened.map_err(|status| io::Error::other(format!("the relay failed: {}", status_text(&status))))
+}
+
+/// As [`open`], for a client.
+///
+/// # Errors
+/// The relay's answer.
+pub async fn open_for_client(
+    channel: Channel,
+    target: &str,
+    client: (Sender, ClusterId),
+) -> Result<DuplexStream, Status> {
+    open_as(Some(client), channel, target).await
+}
+
+async fn open_as(client: Option<(Sender, ClusterId)>, channel: Channel, target: &str) -> Result<DuplexStream, Status> {
+    let (ours, theirs) = tokio::io::duplex(4 * DATA_BYTES_MAX);
     let (reading, writing) = tokio::io::split(theirs);
     let first = TunnelPiece { target: target.to_owned(), ..TunnelPiece::default() };
-    let mut client = RelayClient::new(channel).max_decoding_message_size(PIECE_BYTES_MAX);
-    let answer = client.tunnel(stream::iter([first]).chain(pieces(reading))).await;
-    let answer = answer.map_err(|status| io::Error::other(format!("the relay failed: {}", status_text(&status))))?;
-    tokio::spawn(write_pieces(answer.into_inner(), writing));
+    let outbound = stream::iter([first]).chain(pieces(reading));
+    let mut relay = RelayClient::new(channel).max_decoding_message_size(PIECE_BYTES_MAX);
+    let answer = match client {
+        Some((sender, cluster)) => relay.client_tunnel(for_cluster(cluster, signed(&sender, outbound))).await?,
+        None => relay.tunnel(outbound).await?,
+    };
+    tokio::spawn(async move {
+        write_pieces(answer.into_inner(), writing).await;
+        drop(relay);
+    });
     Ok(ours)
 }
 

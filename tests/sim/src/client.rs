@@ -337,6 +337,8 @@ impl Client {
 
     fn hear(&mut self, ctx: &mut Context, number: u64, attempt: u32, answer: Answer) {
         let Some(open) = self.open.as_mut().filter(|open| open.number == number) else { return };
+        // P71 (settled retries).
+        let settles_all_attempts = matches!(answer, Answer::Transacted { is_logged: true, .. });
         let response = match answer {
             Answer::Written { outcome, .. } => Response::Written(outcome),
             Answer::Found(record) => Response::Found(record),
@@ -379,7 +381,7 @@ impl Client {
         });
         let did_nothing = match &response {
             Response::NotFound | Response::ConditionFailed(_) => true,
-            Response::Transacted(outcome) => !transaction_client::has_changed(outcome),
+            Response::Transacted(outcome) => !settles_all_attempts && !transaction_client::has_changed(outcome),
             _ => false,
         };
         let response = if did_nothing && open.action.changes() && others_open { Response::Unknown } else { response };

@@ -240,7 +240,7 @@ impl<'a> RetriedRequest<'a> {
     }
 
     fn handle_transacted(&mut self, transacted: v1::Transacted, node: NodeId) -> Result<Next, Error> {
-        let v1::Transacted { succeeded, results, durable_on, term } = transacted;
+        let v1::Transacted { succeeded, results, durable_on, term, .. } = transacted;
         let results = results.into_iter().map(OperationResult::try_from).collect::<Result<Vec<_>, _>>();
         // Callers rely on a result for each step.
         let steps = match &self.operation {

@@ -170,7 +170,10 @@ impl Client {
         }
         let token = transaction.fence.as_ref().map_or(FencingToken(0), |fence| fence.token);
         let (id, stamp) = self.new_request_id();
-        match self.request(ClientOperation::Transact(Box::new(transaction), on_failure, id, stamp)).await? {
+        match self
+            .request(ClientOperation::Transact(Box::new(transaction), on_failure, Default::default(), id, stamp))
+            .await?
+        {
             Answer::Transacted(outcome) => Ok(outcome),
             Answer::Fenced(newest) => Err(Error::Fenced { token, newest }),
             other => Err(other.mismatch()),

@@ -338,7 +338,7 @@ impl v1::kv_server::Kv for FakeNode {
                 // Answers may come in any order.
                 responses.reverse();
                 let receipt = receipt.lock().unwrap().map(|receipt| v1::Receipt { batch: batch.number, ..receipt });
-                if answers.send(Ok(v1::ResponseBatch { epoch, responses, receipt })).is_err() {
+                if answers.send(Ok(v1::ResponseBatch { epoch, responses, receipt, receiving: false })).is_err() {
                     return;
                 }
             }

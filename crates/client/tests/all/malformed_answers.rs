@@ -13,7 +13,8 @@ use wire::v1::response::Result as Answer;
 fn answers() -> Vec<Option<Answer>> {
     let found = || v1::Found { value: "v".into(), version: u64::MAX };
     let step = |result| v1::StepResult { result };
-    let transacted = |succeeded, results| v1::Transacted { succeeded, results, durable_on: u32::MAX, term: u64::MAX };
+    let transacted =
+        |succeeded, results| v1::Transacted { succeeded, results, durable_on: u32::MAX, term: u64::MAX, logged: false };
     let one = || step(Some(v1::step_result::Result::Found(found())));
     let absent =
         || v1::CollectedKey { found: Some(v1::collected_key::Found::Absent(v1::Absence { since: Some(u64::MAX) })) };

@@ -8,7 +8,7 @@ use crate::network::places::Place;
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tls::Protocol;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -104,7 +104,10 @@ impl AsyncRead for BoundedStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll_io(context, |stream, context| stream.poll_read(context, buffer))
+        let before = buffer.filled().len();
+        ready!(self.poll_io(context, |stream, context| stream.poll_read(context, buffer)))?;
+        self.place.0.meter().count(buffer.filled().len() - before);
+        Poll::Ready(Ok(()))
     }
 }
 

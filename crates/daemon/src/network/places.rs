@@ -9,9 +9,10 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Context;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tls::Peer;
 use tokio::sync::Notify;
+use wire::Meter;
 
 /// Anonymous clients hold many places if they hold more than one in this many.
 const ANONYMOUS_SHARE: usize = 4;
@@ -117,6 +118,8 @@ struct Shared {
     is_closed: AtomicBool,
     connection: AtomicWaker,
     arriving_bytes: AtomicUsize,
+    meter: Meter,
+    is_watched: AtomicBool,
     /// Where the other side is, and who it is. The latter is unknown until the connection is open.
     address: OnceLock<IpAddr>,
     peer: OnceLock<Peer>,
@@ -131,6 +134,8 @@ impl ConnectionHandle {
             is_closed: AtomicBool::new(false),
             connection: AtomicWaker::new(),
             arriving_bytes: AtomicUsize::new(0),
+            meter: Meter::default(),
+            is_watched: AtomicBool::new(false),
             address: OnceLock::new(),
             peer: OnceLock::new(),
         }))
@@ -140,6 +145,24 @@ impl ConnectionHandle {
     pub fn close(&self) {
         self.0.is_closed.store(true, Ordering::Release);
         self.0.connection.wake();
+    }
+
+    /// Counts all bytes that arrive.
+    pub fn meter(&self) -> &Meter {
+        &self.0.meter
+    }
+
+    /// For a connection of another server, whose end must be noticed sooner than that of a client's.
+    pub fn close_when_silent(&self, limit: Duration) {
+        if self.0.is_watched.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let connection = self.clone();
+        // A connection that has ended is silent, too.
+        tokio::spawn(async move {
+            connection.meter().silent_for(limit).await;
+            connection.close();
+        });
     }
 
     /// The connection no longer counts for its listener, and is never replaced. The caller must limit such connections.

@@ -1,67 +1,116 @@
-//! Passes a storage node's connection on to a server that the node can't reach itself.
+//! Passes the connection of a storage node or a client on to a server that it can't reach itself.
 //!
 //! A relay is no way into other machines. It connects only to addresses of the cluster, and only if a server of this kind
-//! answers there. It always connects directly, so tunnels can't form a circle.
+//! answers there. It always connects directly, so tunnels can't form a circle. It says nothing in a tunnel itself, so the
+//! caller has no rights at the target but its own.
 
+use crate::network::places::ConnectionHandle;
+use crate::process::environment::Environment;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming};
-use wire::connection::root_cause;
+use wire::connection::{SILENCE_MAX, root_cause};
+use wire::connector::CONNECTION_MAX;
 use wire::pinger::Pinger;
 use wire::v1::relay_server::{Relay, RelayServer};
-use wire::{Connector, tunnel, v1};
+use wire::{Connector, Link, tunnel, v1};
 
-/// Each may hold 2 MiB while its target doesn't read.
+/// For storage nodes. Each may hold 2 MiB while its target doesn't read.
 const TUNNELS_MAX: usize = 128;
 /// For the caller's first message, and for the target's answer.
 const OPENING_MAX: Duration = Duration::from_secs(1);
+
+type Pieces = BoxStream<'static, Result<v1::TunnelPiece, Status>>;
+
+/// Who asks for a tunnel. Each kind has places of its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Passenger {
+    Node,
+    Client,
+}
 
 /// The relay of one server.
 pub struct RelayService {
     connector: Connector,
     pinger: Pinger,
-    /// The addresses of all servers of the cluster.
-    servers: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    targets: Box<dyn Fn(Passenger) -> Vec<String> + Send + Sync>,
     places: Arc<Semaphore>,
+    client_places: Arc<Semaphore>,
+    client_tunnels: u16,
 }
 
 impl RelayService {
-    /// `servers` returns the addresses of all storage nodes and viewleaders.
+    /// `targets` returns the addresses of the servers to which tunnels may lead.
     pub fn server(
-        connector: Connector,
-        servers: impl Fn() -> Vec<String> + Send + Sync + 'static,
+        environment: &Environment,
+        targets: impl Fn(Passenger) -> Vec<String> + Send + Sync + 'static,
     ) -> RelayServer<RelayService> {
-        let places = Arc::new(Semaphore::new(TUNNELS_MAX));
-        let service =
-            RelayService { pinger: Pinger::new(connector.clone()), connector, servers: Box::new(servers), places };
+        metrics::gauge!("relayed_client_connections").increment(0);
+        let service = RelayService {
+            connector: environment.connector(),
+            pinger: Pinger::new(environment.connector()),
+            targets: Box::new(targets),
+            places: Arc::new(Semaphore::new(TUNNELS_MAX)),
+            client_places: Arc::new(Semaphore::new(environment.client_tunnels.into())),
+            client_tunnels: environment.client_tunnels,
+        };
         RelayServer::new(service).max_decoding_message_size(tunnel::PIECE_BYTES_MAX)
     }
 
-    fn take_place(&self) -> Result<OwnedSemaphorePermit, Status> {
-        let place = self.places.clone().try_acquire_owned();
-        place.map_err(|_| Status::resource_exhausted("this server relays enough connections already"))
+    fn take_place(&self, passenger: Passenger) -> Result<OwnedSemaphorePermit, Status> {
+        let places = if passenger == Passenger::Node { &self.places } else { &self.client_places };
+        places.clone().try_acquire_owned().map_err(|_| {
+            Status::resource_exhausted(match (passenger, self.client_tunnels) {
+                (Passenger::Node, _) => "this server relays enough connections already".to_owned(),
+                (Passenger::Client, 0) => "it relays for no clients, because its --client-tunnels is 0".to_owned(),
+                (Passenger::Client, most) => {
+                    format!("it relays {most} connections already; raise its --client-tunnels")
+                }
+            })
+        })
     }
 
-    fn check_target(&self, target: &String) -> Result<(), Status> {
-        let is_known = (self.servers)().contains(target);
-        if is_known { Ok(()) } else { Err(Status::not_found("no server of this cluster has the target's address")) }
+    fn check_target(&self, passenger: Passenger, target: &String) -> Result<(), Status> {
+        if (self.targets)(passenger).contains(target) {
+            Ok(())
+        } else if (self.targets)(Passenger::Node).contains(target) {
+            Err(Status::out_of_range("it is a viewleader, and relays no keys; give the address of a storage node"))
+        } else {
+            Err(Status::not_found("no server of this cluster has the target's address"))
+        }
     }
 
-    async fn connect(&self, inbound: &mut Streaming<v1::TunnelPiece>) -> Result<TcpStream, Status> {
+    async fn connect(&self, passenger: Passenger, inbound: &mut Streaming<v1::TunnelPiece>) -> Result<Link, Status> {
         let target = inbound.message().await?.unwrap_or_default().target;
-        self.check_target(&target)?;
-        let failed = |error| unreachable(&target, &root_cause(&error));
-        let stream = self.connector.dial_directly(&target).await.map_err(failed)?;
+        self.check_target(passenger, &target)?;
+        let link = self.connector.dial_within(&target, CONNECTION_MAX).await;
+        let link = link.map_err(|error| unreachable(&target, &root_cause(&error)))?;
         // Not the name, which might lead to another machine the second time.
-        let address = stream.peer_addr().map_err(failed)?;
-        self.pinger.ping(&address.to_string()).await.map_err(|failure| unreachable(&target, &failure.why))?;
-        Ok(stream)
+        let address = link.peer_address().map_or_else(|| target.clone(), |address| address.to_string());
+        self.pinger.ping(&address).await.map_err(|failure| unreachable(&target, &failure.why))?;
+        Ok(link)
+    }
+
+    async fn open(&self, passenger: Passenger, mut inbound: Streaming<v1::TunnelPiece>) -> Result<Pieces, Status> {
+        let place = self.take_place(passenger)?;
+        let connected = timeout(OPENING_MAX, self.connect(passenger, &mut inbound)).await;
+        let link = connected.map_err(|_| Status::unavailable("the tunnel's target did not answer in time"))??;
+        let (reading, writing) = tokio::io::split(link);
+        // Each direction ends the other one, also if the target is silent, or does not read.
+        let writing = AbortOnDropHandle::new(tokio::spawn(async move {
+            let _counted = Counted::begin(match passenger {
+                Passenger::Node => metrics::gauge!("relayed_connections"),
+                Passenger::Client => metrics::gauge!("relayed_client_connections"),
+            });
+            tunnel::write_pieces(inbound, writing).await;
+            drop(place);
+        }));
+        Ok(tunnel::pieces(reading).take_until(writing).map(Ok).boxed())
     }
 }
 
@@ -71,7 +120,8 @@ fn unreachable(target: &str, why: &str) -> Status {
 
 #[tonic::async_trait]
 impl Relay for RelayService {
-    type TunnelStream = BoxStream<'static, Result<v1::TunnelPiece, Status>>;
+    type TunnelStream = Pieces;
+    type ClientTunnelStream = Pieces;
 
     async fn ping(&self, _: Request<v1::RelayPing>) -> Result<Response<v1::RelayPong>, Status> {
         Ok(Response::new(v1::RelayPong {}))
@@ -79,30 +129,23 @@ impl Relay for RelayService {
 
     async fn reach(&self, request: Request<v1::RelayTarget>) -> Result<Response<v1::RelayPong>, Status> {
         let target = request.into_inner().address;
-        self.check_target(&target)?;
-        drop(self.take_place()?);
+        self.check_target(Passenger::Node, &target)?;
+        drop(self.take_place(Passenger::Node)?);
         let answer = timeout(OPENING_MAX, self.pinger.ping(&target)).await;
         let answer = answer.map_err(|_| unreachable(&target, "it did not answer in time"))?;
         answer.map_err(|failure| unreachable(&target, &failure.why))?;
         Ok(Response::new(v1::RelayPong {}))
     }
 
-    async fn tunnel(
-        &self,
-        request: Request<Streaming<v1::TunnelPiece>>,
-    ) -> Result<Response<Self::TunnelStream>, Status> {
-        let place = self.take_place()?;
-        let mut inbound = request.into_inner();
-        let connected = timeout(OPENING_MAX, self.connect(&mut inbound)).await;
-        let stream = connected.map_err(|_| Status::unavailable("the tunnel's target did not answer in time"))??;
-        let (reading, writing) = stream.into_split();
-        // Each direction ends the other one, also if the target is silent, or does not read.
-        let writing = AbortOnDropHandle::new(tokio::spawn(async move {
-            let _counted = Counted::begin(metrics::gauge!("relayed_connections"));
-            tunnel::write_pieces(inbound, writing).await;
-            drop(place);
-        }));
-        Ok(Response::new(tunnel::pieces(reading).take_until(writing).map(Ok).boxed()))
+    async fn tunnel(&self, request: Request<Streaming<v1::TunnelPiece>>) -> Result<Response<Pieces>, Status> {
+        // Its places are few, so a node that has vanished must not keep one for long.
+        let connection = request.extensions().get::<ConnectionHandle>();
+        connection.into_iter().for_each(|connection| connection.close_when_silent(SILENCE_MAX));
+        self.open(Passenger::Node, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn client_tunnel(&self, request: Request<Streaming<v1::TunnelPiece>>) -> Result<Response<Pieces>, Status> {
+        self.open(Passenger::Client, request.into_inner()).await.map(Response::new)
     }
 }
 
@@ -141,7 +184,8 @@ mod tests {
     async fn server(others: &[&String]) -> routes::Relay {
         let (listener, address) = listener().await;
         let others: Vec<String> = others.iter().copied().cloned().collect();
-        let service = RelayService::server(Connector::default(), move || others.clone());
+        let service =
+            RelayService::server(&Environment { client_tunnels: 2, ..Environment::default() }, move |_| others.clone());
         tokio::spawn(connection::server().serve_with_incoming(service, TcpIncoming::from(listener)));
         let channel = Connector::default().connect_lazy(&connection::endpoint(&address).unwrap());
         routes::Relay { address, channel }
@@ -182,6 +226,22 @@ mod tests {
         timeout(Duration::from_secs(10), opened).await.unwrap();
     }
 
+    /// Guards against clients that keep a storage node from its detour, or that get further than it does.
+    #[tokio::test]
+    async fn clients_have_places_of_their_own() {
+        let (target, outsider) = (server(&[]).await, server(&[]).await);
+        let relay = server(&[&target.address]).await;
+        let open =
+            async |target: &str| tunnel::open_for_client(relay.channel.clone(), target, Default::default()).await;
+        assert_eq!(open(&outsider.address).await.unwrap_err().code(), tonic::Code::NotFound);
+        let _taken = (open(&target.address).await.unwrap(), open(&target.address).await.unwrap());
+        assert!(open(&target.address).await.unwrap_err().message().contains("raise its --client-tunnels"));
+        let mut of_nodes = Vec::new();
+        for _ in 0..TUNNELS_MAX {
+            of_nodes.push(tunnel::open(relay.channel.clone(), &target.address).await.unwrap());
+        }
+    }
+
     /// Guards against connections that keep waiting on the old way, and against ending them for nothing.
     #[tokio::test]
     async fn a_new_way_ends_the_connections_on_the_old_one() {
@@ -211,7 +271,7 @@ mod tests {
         }
         let (accepted, count) = tokio::sync::watch::channel(0);
         let incoming = TcpIncoming::from(listener).inspect(move |_| accepted.send_modify(|count| *count += 1));
-        let service = RelayService::server(Connector::default(), Vec::new);
+        let service = RelayService::server(&Environment::default(), |_| Vec::new());
         tokio::spawn(connection::server().serve_with_incoming(service, incoming));
         pinger.ping(&target).await.unwrap();
         pinger.ping_through(&relay.address, &target).await.unwrap();

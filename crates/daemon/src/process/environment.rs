@@ -13,6 +13,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tls::Credentials;
 use wal::{Files, RealFiles};
 use wire::Connector;
+use wire::connector::Dial;
+
+/// The default of `--client-tunnels`.
+pub const CLIENT_TUNNELS_DEFAULT: u16 = 512;
 
 #[derive(Clone)]
 pub struct Environment {
@@ -24,6 +28,10 @@ pub struct Environment {
     pub log_files: Arc<dyn Files>,
     /// The source address of connections to other servers. `None` lets the system choose.
     pub local_address: Option<IpAddr>,
+    /// Opens those connections. `None`: the system.
+    pub network: Option<Arc<dyn Dial>>,
+    /// How many connections of clients this server passes on to other servers.
+    pub client_tunnels: u16,
     /// Where this host's certificate is.
     pub host_identity: HostIdentity,
     /// The server's certificate, and whom it trusts. Empty in a cluster without encryption.
@@ -44,7 +52,11 @@ pub struct HostIdentity {
 impl Environment {
     /// How the server connects to others.
     pub fn connector(&self) -> Connector {
-        Connector::new(self.local_address, self.credentials.clone())
+        let connector = Connector::new(self.local_address, self.credentials.clone());
+        match &self.network {
+            Some(network) => connector.dialing(network.clone()),
+            None => connector,
+        }
     }
 
     /// The time of day for all decisions.
@@ -65,6 +77,8 @@ impl Default for Environment {
             known_clocks: KnownClocks::default(),
             log_files: Arc::new(RealFiles),
             local_address: None,
+            network: None,
+            client_tunnels: CLIENT_TUNNELS_DEFAULT,
             host_identity: HostIdentity::default(),
             credentials: Credentials::default(),
             flags: Vec::new(),

@@ -11,7 +11,7 @@ use crate::Error;
 use crate::exit::{Exit, Failure};
 use crate::input;
 use crate::observation::logging::LogFormat;
-use crate::process::environment::HostIdentity;
+use crate::process::environment::{CLIENT_TUNNELS_DEFAULT, Environment, HostIdentity};
 use clap::builder::{PathBufValueParser, TypedValueParser, ValueParser};
 use clap::{ArgAction, Command, CommandFactory, Parser};
 use std::ffi::OsString;
@@ -47,6 +47,9 @@ pub struct CommonFlags {
     /// Names under which people ask the HTTP port, in addition to IP addresses, localhost and the addresses above.
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub http_allow_host: Vec<String>,
+    /// How many connections this server passes on for clients that can't reach another server. 0 turns that off.
+    #[arg(long, value_name = "N", default_value_t = CLIENT_TUNNELS_DEFAULT)]
+    pub client_tunnels: u16,
     /// Exit when standard input closes. A parent process that holds a pipe to it can thus not leave this process
     /// behind.
     #[arg(long, hide = true)]
@@ -54,8 +57,10 @@ pub struct CommonFlags {
 }
 
 impl CommonFlags {
-    pub fn host_identity(&self) -> HostIdentity {
-        HostIdentity { directory: self.identity_dir.clone(), token_file: self.token_file.clone() }
+    /// The environment with what these flags say about it.
+    pub fn applied_to(&self, environment: Environment) -> Environment {
+        let host_identity = HostIdentity { directory: self.identity_dir.clone(), token_file: self.token_file.clone() };
+        Environment { host_identity, client_tunnels: self.client_tunnels, ..environment }
     }
 
     /// Starts logging according to the flags.

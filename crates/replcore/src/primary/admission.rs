@@ -18,7 +18,8 @@ use types::{Change, ErrorCode, Fence, FencingToken, Seq, TransactionPart};
 
 pub(super) enum Admission {
     /// `new_fence` stores the write's fencing token, if that is the newest. It must be appended whatever becomes of the write.
-    Admitted { new_fence: Option<Change> },
+    /// If the token is stored already, `fence_seen` is that entry. What the client learns is only protected once it is committed.
+    Admitted { new_fence: Option<Change>, fence_seen: Seq },
     /// Nothing was done, and the client may try again.
     Refused(ErrorCode),
     /// A transaction holds a lock that the write needs.
@@ -43,9 +44,10 @@ impl Primary {
         if let Some(conflict) = self.transactions.locks.conflict(keys.clone()) {
             return Ok(Admission::Locked(conflict));
         }
-        let new_fence = match fence.map(|fence| self.check_fence(local, state, fence)).transpose()? {
-            None | Some(FenceCheck::Current) => None,
-            Some(FenceCheck::Newer(change)) => Some(change),
+        let (new_fence, fence_seen) = match fence.map(|fence| self.check_fence(local, state, fence)).transpose()? {
+            None => (None, Seq(0)),
+            Some(FenceCheck::Current { seen }) => (None, seen),
+            Some(FenceCheck::Newer(change)) => (Some(change), Seq(0)),
             Some(FenceCheck::Outdated { newest, seen }) => return Ok(Admission::Fenced { newest, seen }),
         };
         // Transactions with an older fencing token write first.
@@ -56,7 +58,7 @@ impl Primary {
         }
         // P31 (expired keys).
         Ok(match self.delete_expired(local, state, keys.map(|(key, _)| key))? {
-            None => Admission::Admitted { new_fence },
+            None => Admission::Admitted { new_fence, fence_seen },
             Some(Obstacle::Locked(conflict)) => Admission::Locked(conflict),
             Some(Obstacle::TimeInDoubt) => Admission::Refused(ErrorCode::Unavailable),
         })

@@ -40,11 +40,9 @@ use types::{Batch, Change, EndedGrants, Fence, FencingToken, Page, RecordKey, Re
 /// How a write's token compares with the newest one.
 pub(super) enum FenceCheck {
     /// Older, or its grant has ended: the write is rejected. This depends on the log up to `seen`.
-    Outdated {
-        newest: FencingToken,
-        seen: Seq,
-    },
-    Current,
+    Outdated { newest: FencingToken, seen: Seq },
+    /// The same, since the entry `seen`.
+    Current { seen: Seq },
     /// Newer: it must be kept, whatever becomes of the write.
     Newer(Change),
 }
@@ -95,7 +93,7 @@ impl Primary {
             return Ok(FenceCheck::Outdated { newest, seen });
         }
         if fence.token == newest {
-            return Ok(FenceCheck::Current);
+            return Ok(FenceCheck::Current { seen });
         }
         let (ended, seen) = ended_grants(data, state)?;
         if ended.contains(fence.token) {

@@ -43,8 +43,9 @@ impl Primary {
             return Ok(());
         }
         let mutation = &proposal.mutation;
-        let new_fence = match self.admit_write(local, state, once((&mutation.key, true)), mutation.fence.as_ref())? {
-            Admission::Admitted { new_fence } => new_fence,
+        let admission = self.admit_write(local, state, once((&mutation.key, true)), mutation.fence.as_ref())?;
+        let (new_fence, fence_seen) = match admission {
+            Admission::Admitted { new_fence, fence_seen } => (new_fence, fence_seen),
             Admission::Refused(code) => {
                 local.outbox.reply(handle, Answer::Error(code));
                 return Ok(());
@@ -71,7 +72,7 @@ impl Primary {
             let fence_seq =
                 new_fence.map(|change| self.append(local, Batch { changes: vec![change], ..Batch::default() }));
             let answer = if holds { Answer::NotFound } else { Answer::ConditionFailed { version } };
-            self.answer_as_read(handle, answer, fence_seq.unwrap_or(seen));
+            self.answer_as_read(handle, answer, fence_seq.unwrap_or(seen.max(fence_seen)));
             return Ok(());
         }
         if !self.can_remember(local, proposal.forget_before) {

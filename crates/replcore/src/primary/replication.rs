@@ -192,7 +192,7 @@ impl Primary {
             let term = self.term;
             let answer = match write.outcome {
                 Outcome::Write(outcome) => Answer::Written { outcome, durable_on, term },
-                Outcome::Transaction(outcome) => Answer::Transacted { outcome, durable_on, term },
+                Outcome::Transaction(outcome) => Answer::Transacted { outcome, durable_on, term, is_logged: true },
             };
             local.outbox.reply(write.handle, answer);
         }

@@ -60,6 +60,7 @@ impl SingleReplica {
             stamp: Stamp(100_000),
             parts,
             on_failure: Default::default(),
+            logs_outcome: false,
             forget_before: Stamp(0),
         };
         Event::Transact { handle: RequestHandle(handle), proposal: Box::new(proposal) }

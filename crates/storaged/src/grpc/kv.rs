@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
-use wire::v1;
 use wire::v1::kv_server::Kv;
+use wire::{Meter, v1};
 
 /// A client that leaves its answers unread for this long, or up to twice as long, is cut off.
 const UNREAD_MAX: Duration = Duration::from_secs(15);
@@ -41,7 +41,8 @@ impl Kv for KvService {
         let outbox = Arc::new(ClientOutbox::default());
         let answers = Answers { outbox: outbox.clone(), admission: self.admission.clone() };
         let connection = request.extensions().get::<ConnectionHandle>().cloned();
-        let reading = read(request.into_inner(), principal, outbox.clone(), self.admission.clone());
+        let meter = connection.as_ref().map(|connection| connection.meter().clone()).unwrap_or_default();
+        let reading = read(request.into_inner(), meter, principal, outbox.clone(), self.admission.clone());
         tokio::spawn(async move {
             tokio::select! {
                 () = reading => {}
@@ -108,6 +109,7 @@ impl Kv for KvService {
 /// Reads a client's batches until it sends no more, and continues the requests for whose answers there was no memory.
 async fn read(
     mut batches: Streaming<v1::RequestBatch>,
+    meter: Meter,
     mut principal: Principal,
     outbox: Arc<ClientOutbox>,
     admission: Arc<Admission>,
@@ -136,6 +138,7 @@ async fn read(
                     outbox.finish();
                 }
             },
+            () = meter.slow_message(), if is_open => outbox.show_receiving(),
         }
     }
 }
@@ -154,12 +157,12 @@ impl Stream for Answers {
             Poll::Ready(Some(answers)) => {
                 answers.into_iter().map(|(number, it)| responses::to_wire(number, it)).collect()
             }
-            _ if self.outbox.is_receipt_awaited() => Vec::new(),
+            _ if self.outbox.has_urgent_news() => Vec::new(),
             Poll::Ready(None) => return Poll::Ready(None),
             Poll::Pending => return Poll::Pending,
         };
         let epoch = self.admission.node().map_or(0, |node| node.view.borrow().epoch.0);
-        Poll::Ready(Some(Ok(v1::ResponseBatch { epoch, responses, receipt: self.outbox.take_receipt() })))
+        Poll::Ready(Some(Ok(v1::ResponseBatch { epoch, responses, ..self.outbox.take_news() })))
     }
 }
 

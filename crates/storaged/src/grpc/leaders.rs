@@ -20,14 +20,14 @@ use wire::v1::leaders_server::Leaders;
 
 /// What this node knows of the cluster.
 #[derive(Clone)]
-pub(crate) struct KnownView {
+pub struct KnownView {
     /// The newest view on disk. Until there is one, this is a placeholder that belongs to no cluster.
-    pub(crate) view: watch::Receiver<Arc<View>>,
-    pub(crate) viewleaders: watch::Receiver<Vec<String>>,
-    pub(crate) environment: Environment,
-    pub(crate) marks: KnownMarks,
+    pub view: watch::Receiver<Arc<View>>,
+    pub viewleaders: watch::Receiver<Vec<String>>,
+    pub environment: Environment,
+    pub marks: KnownMarks,
     /// The address that the node advertises in this start.
-    pub(crate) address: String,
+    pub address: String,
 }
 
 impl KnownView {

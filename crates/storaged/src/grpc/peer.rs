@@ -2,10 +2,12 @@
 
 use crate::peers::stream::{self, Inbound, Outbound, OutboundAnswer};
 use crate::routing::admission::Admission;
+use daemon::connections::ConnectionHandle;
 use daemon::gate::Principal;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use types::{Caller, NodeId};
+use wire::connection::SILENCE_MAX;
 use wire::v1;
 use wire::v1::peer_server::Peer;
 
@@ -30,6 +32,7 @@ impl Peer for PeerService {
         // P20 (node registration): before acceptance the node answers no replication message.
         let node = self.admission.node();
         let peers = node.ok_or_else(|| Status::unavailable("no viewleader has accepted this node yet"))?.peers.clone();
+        let connection = request.extensions().get::<ConnectionHandle>().cloned();
         let mut inbound = request.into_inner();
         let greeting = stream::greeting(&mut inbound).await.map_err(Status::invalid_argument)?;
         let peer = NodeId(greeting.from_node);
@@ -44,6 +47,7 @@ impl Peer for PeerService {
         let outbox = peers.outboxes.get(peer);
         let outbox = outbox.ok_or_else(|| Status::unavailable(format!("{peer} is not in this node's view yet")))?;
         let from = peers.take_greeting(&outbox, &greeting).map_err(Status::failed_precondition)?;
+        connection.iter().for_each(|connection| connection.close_when_silent(SILENCE_MAX));
         let outbound = Outbound::attach(outbox.clone());
         let number = outbound.number();
         tokio::spawn(async move {

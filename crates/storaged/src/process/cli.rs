@@ -118,7 +118,7 @@ impl Flags {
     }
 
     fn config(&self, environment: Environment) -> Config {
-        let environment = Environment { host_identity: self.common.host_identity(), ..environment };
+        let environment = self.common.applied_to(environment);
         Config {
             listen: self.listen.clone(),
             advertise: self.advertise.clone(),

@@ -86,7 +86,7 @@ impl BurstOutput {
 
     /// If the client waits for a receipt, it gets it after this burst, with or without answers.
     pub(crate) fn send_receipt(&mut self, client: Arc<ClientOutbox>) {
-        if client.is_receipt_awaited() {
+        if client.has_urgent_news() {
             self.clients_to_wake.push(client);
         }
     }

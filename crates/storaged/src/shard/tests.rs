@@ -362,6 +362,7 @@ async fn a_transaction_spans_partitions_of_one_shard() {
     let operation = ClientOperation::Transact(
         Box::new(transaction),
         types::OnFailure::Cancel,
+        Default::default(),
         id,
         Stamp(Environment::default().wall_clock_ms()),
     );

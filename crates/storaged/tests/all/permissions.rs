@@ -102,7 +102,7 @@ async fn no_request_gets_around_a_prefix() {
         let put_own = || step(Put(v1::PutStep { key: "app/x".into(), value: "new".into() }));
         let mut transact = |conditions, then, otherwise| {
             let request = Some(ann.request_id());
-            Operation::Transact(v1::Transact { conditions, then, otherwise, request, fence: None })
+            Operation::Transact(v1::Transact { conditions, then, otherwise, request, ..Default::default() })
         };
         let transactions = [
             ("a condition", transact(vec![absent(SECRET)], vec![put_own()], vec![])),

@@ -2,6 +2,8 @@
 
 use super::{LeadersService, operations, outcome, run_to_end};
 use crate::certificates::Proof;
+use crate::network::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
+use daemon::connections::ConnectionHandle;
 use daemon::gate::Principal;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -20,6 +22,9 @@ impl Leaders for LeadersService {
         request: Request<Streaming<v1::NodeMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let sender = (Principal::of(&request)?, Proof::of(&request));
+        if let Some(connection) = request.extensions().get::<ConnectionHandle>() {
+            connection.close_when_silent(KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT);
+        }
         Ok(Response::new(self.begin_session(request.into_inner(), sender)))
     }
 

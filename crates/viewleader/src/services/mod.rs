@@ -53,7 +53,7 @@ use crate::recent_views::RecentViews;
 use crate::{Config, Error};
 use activation_batcher::ActivationBatcher;
 use daemon::gate::Gate;
-use daemon::relay::RelayService;
+use daemon::relay::{Passenger, RelayService};
 use daemon::{Environment, Examiner, KnownMarks};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
@@ -158,9 +158,11 @@ impl LeadersService {
 
     pub(crate) fn relay(&self) -> RelayServer<RelayService> {
         let group = self.group.clone();
-        RelayService::server(self.environment.connector(), move || {
+        RelayService::server(&self.environment, move |passenger| {
             let state = group.state().borrow().clone();
-            state.nodes().map(|node| node.address.clone()).chain(group.addresses().into_values()).collect()
+            // Clients' keys and values must not keep a viewleader from its work.
+            let nodes = state.nodes().filter(|_| passenger == Passenger::Node);
+            nodes.map(|node| node.address.clone()).chain(group.addresses().into_values()).collect()
         })
     }
 

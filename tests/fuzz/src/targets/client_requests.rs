@@ -52,7 +52,13 @@ fn seeds() -> Vec<Vec<u8>> {
         mutate(expiring(Lifetime::Milliseconds(5_000)), Condition::Present),
         mutate(expiring(Lifetime::Lease(LeaseId(3))), Condition::None),
         mutate(MutationKind::Delete, Condition::None),
-        ClientOperation::Transact(Box::new(transaction), types::OnFailure::Cancel, id, stamp),
+        ClientOperation::Transact(
+            Box::new(transaction),
+            types::OnFailure::Cancel,
+            wire::requests::LogOutcome::Always,
+            id,
+            stamp,
+        ),
         ClientOperation::Collect(vec![key.clone(), "other".into()]),
         ClientOperation::Scan(PartitionId(2), query, wire::requests::ExpiredKeys::Skip),
     ];

@@ -99,6 +99,7 @@ impl Node {
             stamp: Stamp(100_000),
             parts,
             on_failure: Default::default(),
+            logs_outcome: false,
             forget_before: Stamp(40_000),
         };
         let handle = self.handle();

@@ -15,7 +15,7 @@ fn seeds() -> Vec<Vec<u8>> {
     let item = v1::Item { key: "key".into(), value: "value".into(), version: 7, ..Default::default() };
     let page = v1::Page { items: vec![item], at: 9, more: true, resume: "key".into() };
     let step = v1::StepResult { result: Some(v1::step_result::Result::Found(found.clone())) };
-    let transacted = v1::Transacted { succeeded: true, results: vec![step], durable_on: 2, term: 3 };
+    let transacted = v1::Transacted { succeeded: true, results: vec![step], durable_on: 2, term: 3, logged: true };
     let answers = [Answer::Found(found), Answer::Page(page), Answer::Transacted(transacted)];
     let answers = answers.map(|result| v1::Response { result: Some(result), ..Default::default() }.encode_to_vec());
     let node = v1::Node { id: 1, address: "host:1".into(), weight: 100, alive: true, ..Default::default() };

@@ -237,8 +237,11 @@ impl Node {
                 let (id, stamp, parts) = (*id, *stamp, transaction.split(ctx.plan.partition_count()));
                 let on_failure = crate::transaction_client::on_failure(id.counter);
                 let digest = RequestDigest::of_transaction(transaction, on_failure);
-                let proposal = Box::new(TransactionProposal { id, digest, stamp, parts, on_failure, forget_before });
-                Event::Transact { handle, proposal }
+                // P71 (settled retries): clients of 0.6 don't ask for it.
+                let logs_outcome = request.attempt > 0 && !transaction.is_read_only() && id.counter % 3 != 0;
+                let proposal =
+                    TransactionProposal { id, digest, stamp, parts, on_failure, logs_outcome, forget_before };
+                Event::Transact { handle, proposal: Box::new(proposal) }
             }
             RequestBody::Collect(keys) => Event::ReadKeys { handle, keys: keys.clone() },
         };

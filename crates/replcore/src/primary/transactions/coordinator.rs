@@ -13,6 +13,7 @@ use crate::primary::{Outcome, Primary};
 use crate::request_digest::RequestDigest;
 use crate::state::{State, StateDamaged};
 use crate::transaction_message::{PartResult, TransactionBody};
+use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use types::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, transaction_time_factor};
 use types::{
@@ -28,6 +29,17 @@ fn time_factor(parts: &[(PartitionId, TransactionPart)]) -> u32 {
     let operations = || parts.iter().flat_map(|(_, part)| part.then.iter().chain(&part.otherwise));
     let conditions: usize = parts.iter().map(|(_, part)| part.conditions.len()).sum();
     transaction_time_factor(conditions + operations().count(), operations().map(|(_, it)| it.value_bytes()).sum())
+}
+
+/// `None` if the outcome is too large to be remembered.
+fn to_remember(outcome: &TransactionOutcome) -> Option<Bytes> {
+    let encoded = outcome.encode();
+    (encoded.len() <= TRANSACTION_RESULT_BYTES_MAX + NUMBER_BYTES * outcome.results.len()).then_some(encoded)
+}
+
+/// P71 (settled retries): whether an outcome that changes nothing gets an entry all the same.
+fn must_log(is_asked: bool, outcome: &TransactionOutcome) -> bool {
+    is_asked && to_remember(outcome).is_some()
 }
 
 impl Primary {
@@ -60,17 +72,25 @@ impl Primary {
             && let Some(attempt) = self.transactions.attempts.get_mut(counter)
         {
             match attempt.digest == proposal.digest {
-                true => attempt.handles.push(handle),
+                true => {
+                    attempt.handles.push(handle);
+                    attempt.logs_outcome |= proposal.logs_outcome;
+                }
                 false => local.outbox.reply(handle, Answer::ReusedId),
             }
             return Ok(());
         }
         match self.admit_part(local, state, part)? {
-            Admission::Admitted { new_fence } => match evaluation::evaluate(&local.data, state, part)? {
-                None => local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid)),
-                Some(own) if proposal.parts.len() == 1 => self.transact_here(local, handle, &proposal, own, new_fence),
-                Some(own) => self.begin_attempt(local, handle, proposal, own, new_fence),
-            },
+            Admission::Admitted { new_fence, fence_seen } => {
+                let own = evaluation::evaluate(&local.data, state, part)?;
+                match own.map(|own| EvaluatedPart { seen: own.seen.max(fence_seen), ..own }) {
+                    None => local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid)),
+                    Some(own) if proposal.parts.len() == 1 => {
+                        self.transact_here(local, handle, &proposal, own, new_fence);
+                    }
+                    Some(own) => self.begin_attempt(local, handle, proposal, own, new_fence),
+                }
+            }
             Admission::Refused(code) => local.outbox.reply(handle, Answer::Error(code)),
             // The attempt holds no locks yet, so it may wait for any other.
             Admission::Locked(Conflict { key, .. }) => {
@@ -96,9 +116,9 @@ impl Primary {
         let seen = own.seen;
         let mut changes = own.into_branch(succeeded);
         let failed = evaluation::cancelling_step(proposal.on_failure, &outcome, proposal.parts.iter().map(|it| &it.1));
-        if changes.is_empty() || failed.is_some() {
+        if (changes.is_empty() && !must_log(proposal.logs_outcome, &outcome)) || failed.is_some() {
             let seen = self.keep_fence(local, new_fence).unwrap_or(seen);
-            let answer = failed.map_or_else(|| self.transacted(outcome), Answer::Cancelled);
+            let answer = failed.map_or_else(|| self.transacted(outcome, false), Answer::Cancelled);
             return self.answer_as_read(handle, answer, seen);
         }
         let TransactionProposal { id, digest, stamp, forget_before, .. } = proposal;
@@ -130,7 +150,8 @@ impl Primary {
             return local.outbox.reply(handle, Answer::Error(ErrorCode::Overloaded));
         }
         own.seen = self.keep_fence(local, new_fence).unwrap_or(own.seen);
-        let TransactionProposal { id: request, digest, stamp, parts, on_failure, forget_before } = proposal;
+        let TransactionProposal { id: request, digest, stamp, parts, on_failure, logs_outcome, forget_before } =
+            proposal;
         self.transactions.counter += 1;
         let counter = self.transactions.counter;
         let time_factor = time_factor(&parts);
@@ -153,6 +174,7 @@ impl Primary {
             own,
             part,
             on_failure,
+            logs_outcome,
             keys,
             fence,
             votes: 0,
@@ -254,6 +276,7 @@ impl Primary {
         let changes_nothing = !own.changes(succeeded) && !votes().any(|(_, result)| result.changes(succeeded));
         let parts = attempt.participants.values().map(|participant| &*participant.part).chain([&attempt.part]);
         let failed = evaluation::cancelling_step(attempt.on_failure, &outcome, parts);
+        let needs_no_entry = changes_nothing && !must_log(attempt.logs_outcome, &outcome);
         // Perhaps there is nothing to decide: then the answer, and the last entry that it depends on.
         let settled = match self.remembered_transaction(local, attempt.request, attempt.digest) {
             // P28 (request IDs): another attempt of the same request was committed in the meantime.
@@ -270,8 +293,8 @@ impl Primary {
             // All keys are locked at this moment, so this is a consistent read. If it depends on an uncommitted entry,
             // the participants must keep their locks until that is committed. Then an empty decision is appended
             // instead.
-            None if changes_nothing && attempt.own.seen <= local.data.committed => {
-                Some((self.transacted(outcome.clone()), Some(attempt.own.seen)))
+            None if needs_no_entry && attempt.own.seen <= local.data.committed => {
+                Some((self.transacted(outcome.clone(), false), Some(attempt.own.seen)))
             }
             None => None,
         };
@@ -323,10 +346,7 @@ impl Primary {
         outcome: &TransactionOutcome,
         (id, digest, stamp, forget_before): (RequestId, RequestDigest, Stamp, Stamp),
     ) -> Option<Seq> {
-        let encoded = outcome.encode();
-        if encoded.len() > TRANSACTION_RESULT_BYTES_MAX + NUMBER_BYTES * outcome.results.len() {
-            return None;
-        }
+        let encoded = to_remember(outcome)?;
         let written = WriteOutcome { version: local.data.log.last().seq.next(), replaced: false };
         let batch = Batch {
             changes,
@@ -339,8 +359,8 @@ impl Primary {
         Some(seq)
     }
 
-    fn transacted(&self, outcome: TransactionOutcome) -> Answer {
-        Answer::Transacted { outcome, durable_on: self.majority(), term: self.term }
+    fn transacted(&self, outcome: TransactionOutcome, is_logged: bool) -> Answer {
+        Answer::Transacted { outcome, durable_on: self.majority(), term: self.term, is_logged }
     }
 
     /// The first answer to a remembered request, and the entry that carried it out.
@@ -354,7 +374,7 @@ impl Primary {
         let written = requests.outcome(id)?;
         let answer = match requests.transaction(id).filter(|_| !requests.has_other_digest(id, digest)) {
             Some(bytes) => TransactionOutcome::decode(bytes)
-                .map_or(Answer::Error(ErrorCode::Invalid), |outcome| self.transacted(outcome)),
+                .map_or(Answer::Error(ErrorCode::Invalid), |outcome| self.transacted(outcome, true)),
             // The ID belongs to a put, a delete or another transaction.
             None => Answer::ReusedId,
         };

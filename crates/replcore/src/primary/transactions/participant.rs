@@ -39,7 +39,7 @@ impl Primary {
             return Ok(());
         }
         match self.admit_part(local, state, &part)? {
-            Admission::Admitted { new_fence } => match evaluate(&local.data, state, &part)? {
+            Admission::Admitted { new_fence, .. } => match evaluate(&local.data, state, &part)? {
                 Some(evaluated) => self.prepare(local, id, age, part, evaluated, new_fence),
                 None => self.send_final(local, id.home, id, TransactionBody::No { code: ErrorCode::Invalid }),
             },

@@ -52,6 +52,8 @@ pub(super) struct Attempt {
     pub(super) own: EvaluatedPart,
     pub(super) part: TransactionPart,
     pub(super) on_failure: OnFailure,
+    /// P71 (settled retries): one of the clients has asked for it.
+    pub(super) logs_outcome: bool,
     pub(super) keys: Vec<LockedKey>,
     pub(super) fence: Option<Bytes>,
     pub(super) participants: BTreeMap<PartitionId, Participant>,

@@ -95,11 +95,13 @@ pub(crate) enum Command {
     },
     /// `txn 1 a/1 b/2 c@ d- id=1 if="a/1 b/absent" else="a/3" fence=lock-7`: puts a and b, reads c, and deletes d if
     /// the conditions hold. A key's first letter tells its partition: a is 0, b is 1. The home is the partition of the
-    /// first key. With `cancels=true`, it is all or nothing.
+    /// first key. With `cancels=true`, it is all or nothing. With `logs=true`, it is a retry after a lost answer.
     Txn {
         node: u64,
         #[arg(key)]
         cancels: Option<bool>,
+        #[arg(key)]
+        logs: Option<bool>,
         #[arg(many)]
         then: Vec<String>,
         #[arg(key)]
@@ -361,7 +363,7 @@ impl goldenscript::Runner for ScriptedCluster {
                 self.mutate(*node, proposal(*id, mutation, None, None), &mut out)?;
             }
             Command::Partition { number, nodes } => return self.partition(*number, &nodes.0),
-            Command::Txn { node, cancels, then, id, conditions, otherwise, stamp, fence: with } => {
+            Command::Txn { node, cancels, logs, then, id, conditions, otherwise, stamp, fence: with } => {
                 let otherwise = otherwise.iter().flat_map(|list| list.split(' ')).map(operation);
                 let transaction = Transaction {
                     conditions: conditions.iter().flat_map(|list| list.split(' ')).map(condition).collect(),
@@ -376,6 +378,7 @@ impl goldenscript::Runner for ScriptedCluster {
                     stamp: Stamp(stamp.unwrap_or(100_000)),
                     parts: by_first_letter(&transaction),
                     on_failure,
+                    logs_outcome: *logs == Some(true),
                     forget_before: Stamp(0),
                 };
                 self.transact(*node, proposal, &mut out)?;

@@ -55,6 +55,8 @@ struct State {
     /// The receipt is sent with the next answers, or alone if the client waits for it.
     receipt: Option<v1::Receipt>,
     is_receipt_awaited: bool,
+    /// The client has yet to hear that its batch is arriving slowly.
+    is_receiving: bool,
     /// The bytes of the batch that the transport is sending.
     sending_bytes: usize,
     /// The bytes reserved for answers that another thread or node produces, by request number. Each reservation is one item.
@@ -175,14 +177,24 @@ impl ClientOutbox {
         state.is_receipt_awaited |= is_awaited;
     }
 
-    pub(crate) fn is_receipt_awaited(&self) -> bool {
-        self.lock().is_receipt_awaited
+    /// P72 (travelling data): tells the client that its batch is arriving slowly.
+    pub(crate) fn show_receiving(&self) {
+        self.lock().is_receiving = true;
+        self.wake();
     }
 
-    pub(crate) fn take_receipt(&self) -> Option<v1::Receipt> {
+    /// Whether a batch has to leave, even without answers.
+    pub(crate) fn has_urgent_news(&self) -> bool {
+        let state = self.lock();
+        state.is_receipt_awaited || state.is_receiving
+    }
+
+    /// The next batch, apart from its answers and epoch.
+    pub(crate) fn take_news(&self) -> v1::ResponseBatch {
         let mut state = self.lock();
         state.is_receipt_awaited = false;
-        state.receipt.take()
+        let receiving = std::mem::take(&mut state.is_receiving);
+        v1::ResponseBatch { receipt: state.receipt.take(), receiving, ..Default::default() }
     }
 
     /// Whether a shard may add an answer of `bytes`, which is 0 before it has read the value. `unqueued` is the size of the other values

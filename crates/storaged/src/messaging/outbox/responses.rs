@@ -13,7 +13,7 @@ pub(crate) const REUSED_ID: &str =
     "another request has used this request ID; nothing was done, give each write an ID of its own, also after a fork";
 
 /// The response to the client's request `number`.
-pub(crate) fn to_wire(number: u64, Response { node, result }: Response) -> v1::Response {
+pub fn to_wire(number: u64, Response { node, result }: Response) -> v1::Response {
     let response = v1::Response { number, node: node.0, ..Default::default() };
     match result {
         Ok(answer) => v1::Response { result: Some(answer_to_wire(answer)), ..response },
@@ -33,9 +33,9 @@ fn answer_to_wire(answer: Answer) -> Wire {
         Answer::Written { outcome: WriteOutcome { version, replaced }, durable_on, term } => {
             Wire::Written(v1::Written { version: version.0, replaced, durable_on, term: term.0 })
         }
-        Answer::Transacted { outcome: TransactionOutcome { succeeded, results }, durable_on, term } => {
+        Answer::Transacted { outcome: TransactionOutcome { succeeded, results }, durable_on, term, is_logged } => {
             let results = results.into_iter().map(Into::into).collect();
-            Wire::Transacted(v1::Transacted { succeeded, results, durable_on, term: term.0 })
+            Wire::Transacted(v1::Transacted { succeeded, results, durable_on, term: term.0, logged: is_logged })
         }
         Answer::Keys(keys) => {
             let keys = keys.into_iter().map(|key| match key {
@@ -82,9 +82,10 @@ fn answer_from_wire(result: Option<Wire>) -> Result<Answer, Malformed> {
         Some(Wire::Written(v1::Written { version, replaced, durable_on, term })) => {
             Answer::Written { outcome: WriteOutcome { version: Seq(version), replaced }, durable_on, term: Term(term) }
         }
-        Some(Wire::Transacted(v1::Transacted { succeeded, results, durable_on, term })) => {
+        Some(Wire::Transacted(v1::Transacted { succeeded, results, durable_on, term, logged })) => {
             let results = results.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
-            Answer::Transacted { outcome: TransactionOutcome { succeeded, results }, durable_on, term: Term(term) }
+            let outcome = TransactionOutcome { succeeded, results };
+            Answer::Transacted { outcome, durable_on, term: Term(term), is_logged: logged }
         }
         Some(Wire::Collected(collected)) => {
             let keys = collected.keys.into_iter().map(|key| match key.found {

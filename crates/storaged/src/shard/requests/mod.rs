@@ -15,7 +15,7 @@ use dispatcher::{Failure, Response, answer_bytes};
 use replcore::{Answer, Event, Proposal, RequestDigest, RequestHandle, RoleSummary, TransactionProposal};
 use std::cell::Cell;
 use types::{ErrorCode, PartitionId, Stamp};
-use wire::requests::{ClientOperation, ExpiredKeys};
+use wire::requests::{ClientOperation, ExpiredKeys, LogOutcome};
 
 impl Shard {
     /// Admits the requests whose wait is over.
@@ -91,10 +91,12 @@ impl Shard {
                 Event::ReadPageToCount { handle, query }
             }
             ClientOperation::Collect(keys) => Event::ReadKeys { handle, keys },
-            ClientOperation::Transact(mut transaction, on_failure, id, stamp) => {
+            ClientOperation::Transact(mut transaction, on_failure, log, id, stamp) => {
                 offset.take_transaction(&mut transaction);
                 let parts = transaction.split(self.context.view.partition_count);
-                let proposal = TransactionProposal { id, digest: digest(), stamp, parts, on_failure, forget_before };
+                let (digest, logs_outcome) = (digest(), log == LogOutcome::Always);
+                let proposal =
+                    TransactionProposal { id, digest, stamp, parts, on_failure, logs_outcome, forget_before };
                 Event::Transact { handle, proposal: Box::new(proposal) }
             }
             ClientOperation::Mutate(mut mutation, id, stamp) => {

@@ -78,6 +78,7 @@ mod tests {
             ClientOperation::Transact(
                 Box::new(Transaction { then, otherwise, ..Transaction::default() }),
                 Default::default(),
+                Default::default(),
                 id,
                 stamp,
             )
