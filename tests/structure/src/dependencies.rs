@@ -62,6 +62,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("check", &["types"]),
+    ("client-sim", &["types", "wire", "replcore", "check", "client", "daemon", "dispatcher", "storaged", "viewleader"]),
     ("sim", &["types", "viewcore", "replcore", "engine", "check"]),
     (
         "service-sim",

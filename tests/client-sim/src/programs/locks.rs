@@ -1,0 +1,214 @@
+//! Programs that take leases and locks.
+
+use super::{Process, TIMEOUT};
+use crate::world::{locked, ms};
+use bytes::Bytes;
+use client::{Error, HeldLock, Lease, LockRequest, PutOutcome};
+use futures::future::join_all;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use types::{Condition, Fence, OperationResult};
+
+/// Long enough to find another way to the leader.
+const SAFE_TTL: Duration = Duration::from_secs(6);
+const LONG_TTL: Duration = Duration::from_secs(600);
+
+/// A number that is only changed under a lock.
+#[derive(Default)]
+pub(super) struct Counter {
+    /// The leases of the programs that have got the lock, and have not let it go.
+    holders: Vec<Weak<Lease>>,
+    acknowledged: BTreeSet<u64>,
+}
+
+impl Process {
+    /// A call of `lock` that has a limit on its wait.
+    async fn lock(&self, name: &str, lease: &Lease, wait: Duration) -> Result<HeldLock, Error> {
+        let locking = self.coordination.lock(name, lease, self.claim(Some(wait)));
+        let outcome = self.world.in_time(&format!("locking {name}"), TIMEOUT.max(wait) + TIMEOUT, locking).await;
+        outcome.unwrap_or_else(|| Err(Error::CoordinationUnknown { message: "it was cancelled".to_owned() }))
+    }
+
+    fn claim(&self, wait: Option<Duration>) -> LockRequest {
+        let client = format!("{}/{}", self.host, self.world.number());
+        LockRequest { client, ends_with_lease: true, value: Bytes::new(), wait }
+    }
+
+    async fn release(&self, held: &HeldLock) {
+        // It may not be released, so it has to be tried again.
+        while self.call("a release", self.coordination.release(&held.name, &held.client, held.token)).await.is_none() {}
+    }
+
+    /// The leader must not end a lease before its holder counts it as lost.
+    async fn compare_clocks(&self, lease: &Lease) {
+        let Some(by_client) = lease.valid_until() else { return };
+        let Ok(Ok(status)) = timeout(ms(500), self.coordination.lease(lease.id())).await else { return };
+        let by_leader = Instant::now() + status.map_or(Duration::ZERO, |status| status.remaining);
+        if by_client > by_leader {
+            let what = format!("lease {} counts for {:?} longer than at the leader", lease.id(), by_client - by_leader);
+            self.violated("one holder", &what);
+        }
+    }
+}
+
+/// Holds one lock from the beginning to the end.
+pub(crate) async fn keep_a_lock(process: &Process) -> Option<()> {
+    let lease = process.call("a grant", process.coordination.grant(SAFE_TTL)).await?;
+    process.call("a free lock", process.lock(process.host, &lease, Duration::ZERO)).await?;
+    while process.goes_on() {
+        if timeout(ms(100), lease.lost()).await.is_ok() {
+            process.failed("locks are kept", "its lease was lost");
+            process.world.count("lost leases");
+            while process.goes_on() {
+                if lease.is_held() {
+                    process.violated("one holder", "a lease that was reported as lost is held again");
+                }
+                sleep(ms(100)).await;
+            }
+        }
+    }
+    Some(())
+}
+
+/// Adds to a number: a lock, a fenced read, and a fenced write. Like a process that was paused, it doesn't look at its lease
+/// before it writes.
+pub(crate) async fn count_under_a_lock(process: &Process) {
+    while process.goes_on() {
+        count_once(process).await;
+        process.world.pause(0, 200).await;
+    }
+}
+
+async fn count_once(process: &Process) -> Option<()> {
+    let Process { world, client, coordination, ledger, .. } = process;
+    let lease = Arc::new(process.call("a grant", coordination.grant(world.between_ms(1000, 2000))).await?);
+    process.compare_clocks(&lease).await;
+    let held = process.lock("counter", &lease, ms(3000)).await.ok()?;
+    locked(&ledger.counter).holders.push(Arc::downgrade(&lease));
+    let fence = Fence { name: held.name.into(), token: held.token };
+    let work = async {
+        let read = client.transaction().fence(fence.name.clone(), fence.token).get("counter").commit();
+        let next: u64 = match process.try_call("a fenced read", read).await.ok()?.results.pop()? {
+            OperationResult::Found(record) => std::str::from_utf8(&record.value).ok()?.parse::<u64>().ok()? + 1,
+            _ => 1,
+        };
+        world.pause(0, 300).await;
+        let put = client.put_fenced("counter", next.to_string(), Condition::None, Some(fence));
+        let PutOutcome::Done(_) = process.try_call("a fenced put", put).await.ok()? else { return None };
+        world.count("fenced updates");
+        if !locked(&ledger.counter).acknowledged.insert(next) {
+            process.violated("fences", &format!("two holders have counted to {next}"));
+        }
+        Some(())
+    };
+    let judge = async {
+        loop {
+            let mut counter = locked(&ledger.counter);
+            counter.holders.retain(|holder| holder.strong_count() > 0);
+            if counter.holders.iter().filter_map(Weak::upgrade).filter(|lease| lease.is_held()).count() > 1 {
+                process.violated("one holder", "another program believes that it holds the same lock");
+            }
+            drop(counter);
+            sleep(ms(20)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        never = judge => never,
+        done = work => done,
+    }
+}
+
+/// Cancels calls of `lock`, while their lease lives on. None of them may leave a claim behind.
+pub(crate) async fn give_up_waiting(process: &Process) -> Option<()> {
+    let Process { world, coordination, .. } = process;
+    let lease = process.call("a grant", coordination.grant(LONG_TTL)).await?;
+    while process.goes_on() {
+        let name = format!("wanted/{}", world.below(2));
+        let locking = coordination.lock(&name, &lease, process.claim(None));
+        match timeout(world.between_ms(0, world.pick(&[5, 400])), locking).await {
+            Ok(Ok(held)) => {
+                world.pause(0, 400).await;
+                process.release(&held).await;
+            }
+            Ok(Err(error)) => process.failed("progress", &format!("locking {name}: {error}")),
+            Err(_) => world.count("cancelled waits"),
+        }
+        world.pause(0, 300).await;
+    }
+    sleep(ms(3000)).await;
+    let status = process.call("a lease's state", coordination.lease(lease.id())).await??;
+    if !status.locks.is_empty() {
+        process.violated("nothing left behind", &format!("calls that have ended still claim {:?}", status.locks));
+    }
+    Some(())
+}
+
+/// Waits for one lock, and meanwhile takes and releases others with the same lease.
+pub(crate) async fn wait_with_one_lease(process: &Process) -> Option<()> {
+    let Process { world, coordination, host, .. } = process;
+    let lease = process.call("a grant", coordination.grant(LONG_TTL)).await?;
+    let take_turns = async |name: String, wait, most_ms| {
+        while process.goes_on() {
+            match process.lock(&name, &lease, wait).await {
+                Ok(held) => {
+                    world.count("turns");
+                    world.pause(0, most_ms).await;
+                    process.release(&held).await;
+                }
+                // After an outage, a call whose outcome was unknown may hold it for a moment.
+                Err(Error::Held { .. }) if !wait.is_zero() => {}
+                Err(error) => process.failed("progress", &format!("locking {name}: {error}")),
+            }
+            world.pause(100, 500).await;
+        }
+    };
+    tokio::join!(take_turns("slow".to_owned(), ms(4000), 2000), take_turns(format!("own/{host}"), Duration::ZERO, 100));
+    Some(())
+}
+
+pub(crate) async fn list(process: &Process) {
+    while process.goes_on() {
+        process.call("a list of locks", process.coordination.locks()).await;
+        process.world.pause(200, 1000).await;
+    }
+}
+
+/// Takes all locks at once, each with a lease and an observer, as the Python package does. They must outlast the fault.
+pub(crate) async fn hold_many(process: &Process, count: u64, fault: impl Future<Output = ()>) {
+    let coordination = &process.coordination;
+    let take = async |number: u64| {
+        let name = format!("device/{number}");
+        let lease = process.call("a grant", coordination.grant(SAFE_TTL)).await?;
+        process.call("a free lock", coordination.lock(&name, &lease, process.claim(None))).await?;
+        let mut observer = coordination.observe(&name).await.ok()?;
+        process.call("an observer", observer.next()).await?;
+        process.world.count("locks in crowds");
+        Some((lease, observer))
+    };
+    let mut held: Vec<_> =
+        join_all((0..count).map(|number| Box::pin(take(number)))).await.into_iter().flatten().collect();
+    let outlast = async {
+        fault.await;
+        sleep(SAFE_TTL).await;
+    };
+    let watch = async {
+        while held.iter().all(|(lease, _)| lease.is_held()) {
+            sleep(ms(100)).await;
+        }
+        process.violated("load means waiting", &format!("some of {count} locks were lost"));
+    };
+    tokio::select! {
+        () = outlast => {}
+        () = watch => return,
+    }
+    held.extend(take(count).await);
+    // All observers are still at work, and no revocation is lost.
+    let mut observers = Vec::from_iter(held.into_iter().map(|(_, observer)| observer));
+    let freed = join_all(observers.iter_mut().map(|observer| process.call("an observer", observer.next())));
+    if !timeout(SAFE_TTL / 2, freed).await.is_ok_and(|freed| freed.iter().all(|holder| holder == &Some(None))) {
+        process.violated("load means waiting", "locks whose leases were dropped are not seen to be free");
+    }
+}

@@ -1,0 +1,185 @@
+//! The stories: which programs run on which lines, what goes wrong, and what is promised then.
+
+use crate::faults::{Fault, Weather};
+use crate::network::{Host, Line, Network, address};
+use crate::programs::{Ledger, Process, Promised, keys, large_values, locks, watches};
+use crate::servers::{Cluster, NODES, VIEWLEADERS};
+use crate::world::{Report, World, ms};
+use futures::future::{join, join_all};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// What a run is about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub enum Story {
+    /// The servers are well, but clients can't reach some of them.
+    Cuts,
+    /// One server at a time fails.
+    Failovers,
+    /// Two faults at a time, of any kind.
+    Storm,
+    /// One process takes thousands of locks at once, and the leader changes.
+    Crowd,
+    /// The same with 10,000 locks. Only if it is asked for.
+    Throng,
+    /// Large values on a thin or a long line.
+    Lines,
+}
+
+impl Story {
+    pub fn of_seed(seed: u64) -> Story {
+        use Story::{Crowd, Cuts, Failovers, Lines, Storm};
+        const TURNS: [Story; 9] = [Cuts, Failovers, Storm, Lines, Crowd, Cuts, Failovers, Storm, Lines];
+        TURNS[(seed % TURNS.len() as u64) as usize]
+    }
+}
+
+const CUTS: &[Fault] = &[Fault::CutFromNode, Fault::CutFromLeader, Fault::LostAnswers];
+const FAILOVERS: &[Fault] =
+    &[Fault::KillNode, Fault::KillNode, Fault::KillLeader, Fault::IsolateLeader, Fault::IsolateNode];
+const OUTAGES: &[Fault] = &[Fault::IsolateClient, Fault::IsolateClient, Fault::Island, Fault::LoseMajority];
+/// New faults begin for this long.
+const WEATHER_TIME: Duration = Duration::from_secs(15);
+/// After this time, a client that was dropped has closed its connections.
+const CLOSING_MAX: Duration = Duration::from_secs(20);
+
+/// Tells one story.
+///
+/// # Panics
+/// If the machine has no temporary directory.
+pub fn run(story: Story, seed: u64) -> Report {
+    // Only connections fail here, not disks. So memory is as good, and its fsync is fast.
+    let disk = Some(Path::new("/dev/shm")).filter(|memory| memory.is_dir());
+    let directory = tempfile::tempdir_in(disk.map_or_else(std::env::temp_dir, Path::to_path_buf));
+    let directory = directory.expect("a temporary directory");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime without I/O needs nothing").block_on(async {
+        let (world, network) = (World::new(seed), Network::default());
+        world.count("seeds");
+        let nodes_are_old = story == Story::Storm && world.below(3) == 0;
+        let cluster = Cluster::start(&world, &network, directory.path(), nodes_are_old);
+        let weather = Weather { world: world.fork(), network, cluster, clients: Vec::new() };
+        let stage = Stage { story, nodes_are_old, ledger: Arc::default(), weather };
+        world.in_time("the story", Duration::from_secs(600), stage.tell()).await;
+        world.report()
+    })
+}
+
+struct Stage {
+    story: Story,
+    nodes_are_old: bool,
+    ledger: Arc<Ledger>,
+    weather: Weather,
+}
+
+impl Stage {
+    async fn tell(mut self) -> Option<()> {
+        let judge = self.start("judge", Line::default(), false).await?;
+        keys::wait_for_cluster(&judge).await;
+        match self.story {
+            Story::Cuts => Box::pin(self.everyday(&judge, &[CUTS])).await?,
+            Story::Failovers => Box::pin(self.everyday(&judge, &[FAILOVERS])).await?,
+            Story::Storm => Box::pin(self.everyday(&judge, &[&[CUTS, FAILOVERS].concat(), OUTAGES])).await?,
+            Story::Crowd => self.crowd(1100 + self.weather.world.below(400)).await?,
+            Story::Throng => self.crowd(10_000).await?,
+            Story::Lines => Box::pin(self.lines(&judge)).await?,
+        }
+        let Weather { world, network, clients, .. } = &self.weather;
+        let (began, open) = (Instant::now(), || clients.iter().find(|client| network.connections_of(client) > 0));
+        while let Some(client) = open() {
+            if began.elapsed() > CLOSING_MAX {
+                world.violated(
+                    "nothing left behind",
+                    format!("{client} has dropped its client, but is still connected"),
+                );
+                break;
+            }
+            sleep(ms(100)).await;
+        }
+        Some(())
+    }
+
+    /// A process that is `hidden` reaches only the door, which leads to one node or to all.
+    async fn start(&mut self, host: Host, line: Line, is_hidden: bool) -> Option<Process> {
+        let Weather { world, network, clients, .. } = &mut self.weather;
+        network.set_line(host, line);
+        let mut addresses = VIEWLEADERS.map(address).to_vec();
+        if is_hidden {
+            let backends = if self.story == Story::Failovers { &NODES[..] } else { &NODES[world.below(3) as usize..] };
+            network.balance("door", backends);
+            addresses = vec![address("door")];
+            let is_refused = world.below(2) == 0;
+            for server in VIEWLEADERS.into_iter().chain(NODES) {
+                network.hide(host, server, is_refused);
+            }
+        }
+        clients.extend(Some(host).filter(|host| *host != "judge"));
+        world.note(format_args!("{host} has {line:?} and the addresses {addresses:?}"));
+        let promised = match self.story {
+            Story::Storm => Promised::Safety,
+            Story::Cuts if line.delay.is_zero() && !is_hidden => Promised::Speed,
+            _ => Promised::Progress,
+        };
+        Process::start(world.fork(), network, host, &addresses, promised, self.ledger.clone()).await
+    }
+
+    /// All small programs, in three processes. Each list of faults strikes beside the others.
+    async fn everyday(&mut self, judge: &Process, faults: &[&[Fault]]) -> Option<()> {
+        let world = self.weather.world.fork();
+        let delayed = |least_ms, most_ms| Line { delay: world.between_ms(least_ms, most_ms), bytes_per_second: None };
+        let processes = [
+            self.start("near", Line::default(), false).await?,
+            self.start("far", delayed(20, 100), false).await?,
+            self.start("hidden", delayed(0, 20), !self.nodes_are_old).await?,
+        ];
+        let end = Instant::now() + WEATHER_TIME;
+        let weathers = faults.iter().map(async |faults| {
+            Weather { world: world.fork(), ..self.weather.clone() }.until(end, faults).await;
+        });
+        let weather = async {
+            join_all(weathers).await;
+            sleep(ms(3000)).await;
+            self.ledger.close();
+        };
+        let programs = processes.iter().map(|process| {
+            Box::pin(async move {
+                tokio::join!(
+                    locks::keep_a_lock(process),
+                    locks::count_under_a_lock(process),
+                    locks::give_up_waiting(process),
+                    locks::wait_with_one_lease(process),
+                    locks::list(process),
+                    keys::sign_up(process),
+                    keys::read_own_writes(process),
+                    watches::keep_a_cache(process),
+                );
+            })
+        });
+        join(weather, join_all(programs)).await;
+        keys::judge_outcomes(judge).await;
+        Some(())
+    }
+
+    async fn crowd(&mut self, count: u64) -> Option<()> {
+        let line = Line { delay: self.weather.world.between_ms(0, 20), bytes_per_second: None };
+        let process = self.start("crowd", line, false).await?;
+        let faults = [Fault::KillLeader, Fault::IsolateLeader, Fault::CutFromLeader, Fault::LostAnswers];
+        locks::hold_many(&process, count, self.weather.cause(self.weather.world.pick(&faults))).await;
+        Some(())
+    }
+
+    async fn lines(&mut self, judge: &Process) -> Option<()> {
+        let world = self.weather.world.fork();
+        let line = world.pick(&[
+            Line { delay: ms(20), bytes_per_second: Some(250_000) },
+            Line { delay: ms(50), bytes_per_second: Some(125_000) },
+            Line { delay: ms(200), bytes_per_second: Some(1_000_000) },
+            Line { delay: ms(350), bytes_per_second: Some(500_000) },
+        ]);
+        let process = self.start("distant", line, world.below(3) == 0).await?;
+        large_values::transfer(&process, judge, line).await;
+        Some(())
+    }
+}

@@ -1,0 +1,90 @@
+//! A node's session with the leading viewleader.
+
+use super::node::Node;
+use super::{Cluster, VIEWLEADERS};
+use crate::network::{Host, address};
+use crate::world::{locked, ms};
+use replcore::Event;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, interval, sleep, timeout};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use types::limits::HEARTBEAT_EVERY;
+use types::{ClusterId, Epoch, PartitionId, Term, View};
+use wire::convert::{apply_view_update, cluster_to_wire};
+use wire::timing::SESSION_SILENCE_MAX;
+use wire::v1;
+use wire::v1::leader_message::Message as Down;
+use wire::v1::leaders_client::LeadersClient;
+use wire::v1::node_message::Message as Up;
+
+pub(super) async fn keep(node: Arc<Node>, cluster: Cluster) {
+    for viewleader in VIEWLEADERS.into_iter().cycle() {
+        hold(&node, viewleader, &cluster).await;
+        sleep(ms(20)).await;
+    }
+}
+
+fn registration(node: &Node) -> v1::Register {
+    let (view, unique) = (node.view(), node.host.bytes().map(u64::from).sum());
+    v1::Register {
+        cluster: if view.cluster == ClusterId::NONE { Default::default() } else { cluster_to_wire(view.cluster) },
+        node: locked(&node.inner).id.0,
+        incarnation: 1,
+        boot_nonce: unique,
+        directory_key: unique,
+        address: address(node.host),
+        weight: 100,
+        highest_epoch: view.epoch.0,
+        ..Default::default()
+    }
+}
+
+/// Returns when the session ends.
+async fn hold(node: &Node, viewleader: Host, cluster: &Cluster) -> Option<()> {
+    let (up, outbound) = mpsc::unbounded_channel();
+    let send = |message| up.send(v1::NodeMessage { message: Some(message) }).ok();
+    send(Up::Register(registration(node)))?;
+    let channel = node.environment.connector().connect_lazy(&wire::connection::endpoint(&address(viewleader)).ok()?);
+    let mut leaders = LeadersClient::new(channel);
+    let opening = timeout(SESSION_SILENCE_MAX, leaders.session(UnboundedReceiverStream::new(outbound)));
+    let mut down = opening.await.ok()?.ok()?.into_inner();
+    let Down::Registered(registered) = timeout(ms(1000), down.message()).await.ok()?.ok()??.message? else {
+        return None;
+    };
+    let view = View::try_from(registered.view?).ok()?;
+    node.accepted(types::NodeId(registered.node), Epoch(registered.accepted_at), view.partition_count);
+    node.learn(view);
+    *locked(&cluster.leader) = viewleader;
+    let (mut heartbeats, mut heard_at, mut told) = (interval(HEARTBEAT_EVERY), Instant::now(), BTreeMap::new());
+    while heard_at.elapsed() < SESSION_SILENCE_MAX {
+        tokio::select! {
+            message = down.message() => {
+                heard_at = Instant::now();
+                hear(node, message.ok()??.message?)?;
+            }
+            _ = heartbeats.tick() => {
+                let mut inner = locked(&node.inner);
+                inner.reports.drain(..).try_for_each(send)?;
+                let changed = inner.serving.iter().filter(|(partition, term)| told.insert(**partition, **term) != Some(**term));
+                let serving = changed.map(|(&partition, &term)| v1::Serving { partition, term, ..Default::default() });
+                let (epoch, serving) = (node.view().epoch.0, serving.collect());
+                send(Up::Heartbeat(v1::Heartbeat { epoch, serving, ..Default::default() }))?;
+            }
+        }
+    }
+    None
+}
+
+fn hear(node: &Node, message: Down) -> Option<()> {
+    match message {
+        Down::View(update) => node.learn(apply_view_update(Some(&node.view()), update).ok()?),
+        Down::Activated(v1::ActivatedReply { partition, term, accepted }) => {
+            node.step(PartitionId(partition), Event::ActivationAnswered { term: Term(term), accepted });
+        }
+        Down::NotLeader(_) | Down::Refused(_) => return None,
+        _ => {}
+    }
+    Some(())
+}
