@@ -24,7 +24,9 @@
 //! - A request takes effect at most once: all attempts carry the same request ID (P28, request IDs).
 //! - The caller hears "done" or "not done" only if that is certain, and [`Error::Unknown`] otherwise (P29, honest
 //!   outcomes). If the answer to one attempt was lost, only a retry's success settles the outcome. A retry's failed
-//!   condition does not, because the lost attempt may still take effect.
+//!   condition does not, because the lost attempt may still take effect. But a transaction's retry has its outcome logged, which
+//!   settles it (P71, settled retries).
+//! - Each request ends within its timeout, and data that is still travelling is not sent again (P72, travelling data).
 //! - A new view ends every wait for a node that is no longer the primary.
 //!
 //! In an encrypted cluster, a [`Connector`] has the client's certificate: see [`Leaders::through`]. In a cluster with users,
@@ -58,7 +60,7 @@ pub use keys::scan::{Scan, ScanItem, ScanOptions};
 pub use keys::scratch::Scratch;
 pub use keys::transaction::TransactionBuilder;
 pub use keys::ttls::Ttl;
-pub use keys::watch::{Cursor, ViewWatch, Watch, WatchEvent, WatchFrom, WatchTarget};
+pub use keys::watch::{Cursor, ViewWatch, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
 pub use transport::leaders::Leaders;
 pub use transport::node_stream::PendingReceipt;
 pub use transport::node_streams::{NodeStreams, PendingResponse};

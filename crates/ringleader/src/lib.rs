@@ -46,7 +46,23 @@
 //! # }
 //! ```
 //!
-//! [`Client::watch`] streams changes, and [`Coordination`] has leases, locks and elections. For an encrypted cluster, give
+//! # Watches
+//!
+//! ```no_run
+//! # use ringleader::{Client, Error, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
+//! # async fn follow(client: Client) -> Result<(), Error> {
+//! let mut watch = client.watch(WatchTarget::Prefix("service/".into()), WatchFrom::Current)?;
+//! loop {
+//!     match watch.next_update().await? {
+//!         WatchUpdate::Event(event) => println!("{event:?}"),
+//!         WatchUpdate::Status(WatchStatus::Current) => println!("the events so far show the present"),
+//!         _ => println!("they may be outdated"),
+//!     }
+//! }
+//! # }
+//! ```
+//!
+//! [`Coordination`] has leases, locks and elections. For an encrypted cluster, give
 //! [`Leaders::through`] a [`Connector`] with [`Credentials`]. For one with users, give [`Leaders::on_behalf_of`] a token.
 //! The calls for operators and their tools are in [`admin`].
 
@@ -57,7 +73,7 @@ pub use client::*;
 pub use client::{
     Client, Connector, Coordination, Cursor, DeleteOutcome, Error, Found, HeldLock, Leaders, Lease, LeaseStatus,
     LockObserver, LockRequest, LockStatus, Options, PutOutcome, Scan, ScanItem, ScanOptions, Sender, Token, Transacted,
-    TransactionBuilder, Ttl, Watch, WatchEvent, WatchFrom, WatchTarget, Written, json,
+    TransactionBuilder, Ttl, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate, Written, json,
 };
 pub use tls::{Credentials, CredentialsFile};
 pub use types;

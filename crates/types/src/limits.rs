@@ -49,6 +49,8 @@ pub const LOCK_NAME_BYTES_MAX: usize = 255;
 pub const LOCK_VALUE_BYTES_MAX: usize = 1024;
 /// Most clients waiting for one lock.
 pub const LOCK_QUEUE_MAX: usize = 1024;
+/// Most calls of one client that wait for a lock or observe one. Fewer while many clients have that many.
+pub const LOCK_WAITS_MAX: usize = 12_000;
 /// Most clients that hold or wait for a lock, over all locks.
 pub const LOCK_CLAIMS_MAX: usize = 100_000;
 /// Most distinct keys in a transaction.

@@ -5,7 +5,7 @@ use crate::foreign_servers::for_cluster;
 use crate::sender::signed;
 use crate::v1::TunnelPiece;
 use crate::v1::relay_client::RelayClient;
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use futures::{Stream, StreamExt, stream};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
@@ -14,10 +14,19 @@ use tonic::{Status, Streaming};
 use types::ClusterId;
 use types::access::Sender;
 
-/// A piece is passed on when it is complete. On a thin line, longer ones would make the connection look silent in between.
-const DATA_BYTES_MAX: usize = 16 << 10;
-/// The longest message of a tunnel that is accepted.
-pub const PIECE_BYTES_MAX: usize = 65 << 10;
+const DATA_BYTES_MAX: usize = 64 << 10;
+/// P72 (travelling data): a piece is passed on when it is complete. On a thin line, longer ones would make a busy connection
+/// look silent in between.
+const CLIENT_DATA_BYTES_MAX: usize = 4 << 10;
+/// The longest message of a tunnel.
+pub const PIECE_BYTES_MAX: usize = DATA_BYTES_MAX + 1024;
+
+/// Whose connection a tunnel carries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Passenger {
+    Node,
+    Client,
+}
 
 /// Asks the relay at the other end of `channel` for a storage node's connection to `target`.
 ///
@@ -41,10 +50,11 @@ pub async fn open_for_client(
 }
 
 async fn open_as(client: Option<(Sender, ClusterId)>, channel: Channel, target: &str) -> Result<DuplexStream, Status> {
-    let (ours, theirs) = tokio::io::duplex(4 * DATA_BYTES_MAX);
+    let (ours, theirs) = tokio::io::duplex(DATA_BYTES_MAX);
     let (reading, writing) = tokio::io::split(theirs);
     let first = TunnelPiece { target: target.to_owned(), ..TunnelPiece::default() };
-    let outbound = stream::iter([first]).chain(pieces(reading));
+    let passenger = if client.is_some() { Passenger::Client } else { Passenger::Node };
+    let outbound = stream::iter([first]).chain(pieces(reading, passenger));
     let mut relay = RelayClient::new(channel).max_decoding_message_size(PIECE_BYTES_MAX);
     let answer = match client {
         Some((sender, cluster)) => relay.client_tunnel(for_cluster(cluster, signed(&sender, outbound))).await?,
@@ -58,13 +68,19 @@ async fn open_as(client: Option<(Sender, ClusterId)>, channel: Channel, target: 
 }
 
 /// Everything that can be read from a connection, until it ends or fails.
-pub fn pieces(connection: impl AsyncRead + Unpin) -> impl Stream<Item = TunnelPiece> {
-    stream::unfold((connection, BytesMut::new()), |(mut connection, mut buffer)| async move {
+pub fn pieces(connection: impl AsyncRead + Unpin, passenger: Passenger) -> impl Stream<Item = TunnelPiece> {
+    let most = if passenger == Passenger::Client { CLIENT_DATA_BYTES_MAX } else { DATA_BYTES_MAX };
+    stream::unfold((connection, BytesMut::new(), false), move |(mut connection, mut buffer, was_full)| async move {
+        if was_full {
+            // Otherwise the next pieces would share a frame with that one, and all would arrive with the last.
+            tokio::task::yield_now().await;
+        }
         if buffer.capacity() < DATA_BYTES_MAX / 8 {
             buffer = BytesMut::with_capacity(DATA_BYTES_MAX);
         }
-        connection.read_buf(&mut buffer).await.ok().filter(|length| *length > 0)?;
-        Some((TunnelPiece { data: buffer.split().freeze(), ..TunnelPiece::default() }, (connection, buffer)))
+        let length = connection.read_buf(&mut (&mut buffer).limit(most)).await.ok().filter(|length| *length > 0)?;
+        let piece = TunnelPiece { data: buffer.split().freeze(), ..TunnelPiece::default() };
+        Some((piece, (connection, buffer, length == most)))
     })
 }
 

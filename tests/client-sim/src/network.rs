@@ -134,6 +134,10 @@ impl Network {
         self.with(|state| if is_refused { &mut state.rejections } else { &mut state.firewalls }.insert((from, to)));
     }
 
+    pub(crate) fn unhide_all(&self) {
+        self.with(|state| (state.rejections, state.firewalls) = Default::default());
+    }
+
     /// Ends all connections of the host, with all that is on its way.
     pub(crate) fn reset(&self, host: Host) {
         self.0.send_modify(|state| state.host(host).resets += 1);
@@ -175,7 +179,8 @@ impl Network {
             let servers = if state.hosts[to].backends.is_empty() { vec![to] } else { state.hosts[to].backends.clone() };
             let running = Vec::from_iter(servers.into_iter().filter(|server| !state.host(server).is_down));
             let server = *running.get(state.turn % running.len().max(1))?;
-            let is_refused = state.host(from).is_down || state.rejections.contains(&(from, to));
+            let is_refused =
+                state.host(from).is_down || state.host(to).is_down || state.rejections.contains(&(from, to));
             Some((server, state.host(server).listener.clone().filter(|_| !is_refused)?))
         });
         let (server, listener) = listening.ok_or(io::ErrorKind::ConnectionRefused)?;

@@ -26,12 +26,14 @@ pub enum Story {
     Throng,
     /// Large values on a thin or a long line.
     Lines,
+    /// A client that has reached only one node can reach all servers again.
+    Return,
 }
 
 impl Story {
     pub fn of_seed(seed: u64) -> Story {
-        use Story::{Crowd, Cuts, Failovers, Lines, Storm};
-        const TURNS: [Story; 9] = [Cuts, Failovers, Storm, Lines, Crowd, Cuts, Failovers, Storm, Lines];
+        use Story::{Crowd, Cuts, Failovers, Lines, Return, Storm};
+        const TURNS: [Story; 10] = [Cuts, Failovers, Storm, Lines, Crowd, Cuts, Failovers, Storm, Lines, Return];
         TURNS[(seed % TURNS.len() as u64) as usize]
     }
 }
@@ -42,6 +44,8 @@ const FAILOVERS: &[Fault] =
 const OUTAGES: &[Fault] = &[Fault::IsolateClient, Fault::IsolateClient, Fault::Island, Fault::LoseMajority];
 /// New faults begin for this long.
 const WEATHER_TIME: Duration = Duration::from_secs(15);
+/// After this time, a client has noticed that it can reach the servers directly.
+const RETURN_MAX: Duration = Duration::from_secs(12);
 /// After this time, a client that was dropped has closed its connections.
 const CLOSING_MAX: Duration = Duration::from_secs(20);
 
@@ -85,6 +89,7 @@ impl Stage {
             Story::Crowd => self.crowd(1100 + self.weather.world.below(400)).await?,
             Story::Throng => self.crowd(10_000).await?,
             Story::Lines => Box::pin(self.lines(&judge)).await?,
+            Story::Return => Box::pin(self.return_to_direct_ways()).await?,
         }
         let Weather { world, network, clients, .. } = &self.weather;
         let (began, open) = (Instant::now(), || clients.iter().find(|client| network.connections_of(client) > 0));
@@ -170,14 +175,27 @@ impl Stage {
         Some(())
     }
 
+    /// P73 (client tunnels): the return costs no request its answer. Then the door is not needed any more.
+    async fn return_to_direct_ways(&mut self) -> Option<()> {
+        let line = Line { delay: self.weather.world.between_ms(5, 50), bytes_per_second: None };
+        let process = self.start("hidden", line, true).await?;
+        let Weather { world, network, .. } = &self.weather;
+        let story = async {
+            world.pause(2000, 4000).await;
+            network.unhide_all();
+            sleep(RETURN_MAX).await;
+            network.set_down("door", true);
+            sleep(ms(1000)).await;
+            self.ledger.close();
+        };
+        tokio::join!(story, keys::need_each_answer(&process), locks::keep_a_lock(&process));
+        Some(())
+    }
+
     async fn lines(&mut self, judge: &Process) -> Option<()> {
         let world = self.weather.world.fork();
-        let line = world.pick(&[
-            Line { delay: ms(20), bytes_per_second: Some(250_000) },
-            Line { delay: ms(50), bytes_per_second: Some(125_000) },
-            Line { delay: ms(200), bytes_per_second: Some(1_000_000) },
-            Line { delay: ms(350), bytes_per_second: Some(500_000) },
-        ]);
+        let delay = world.between_ms(5, world.pick(&[50, 350]));
+        let line = Line { delay, bytes_per_second: Some(world.pick(&[125_000, 250_000, 1_000_000])) };
         let process = self.start("distant", line, world.below(3) == 0).await?;
         large_values::transfer(&process, judge, line).await;
         Some(())

@@ -32,7 +32,7 @@ impl Leaders {
         let not_done = |code, message| Error::NotDone { code, message };
         let asking = async {
             let endpoint = endpoint(address).map_err(Error::Usage)?;
-            let channel = self.connector().connect(&endpoint).await;
+            let channel = self.relaying_connector().connect(&endpoint).await;
             let channel = channel.map_err(|error| not_done(ErrorCode::Unavailable, root_cause(&error)))?;
             let mut client = DiagnosisClient::new(channel);
             let request = || signed(self.sender(), v1::ExamineRequest {});

@@ -141,7 +141,7 @@ impl Client {
     fn primaries(&self, view: &View) -> Result<Vec<Primary>, Failed> {
         let primary = |partition| view.configuration(partition).and_then(|configuration| configuration.primary());
         let ids: BTreeSet<NodeId> = view.partition_count.ids().filter_map(primary).collect();
-        let connector = self.leaders().connector();
+        let connector = self.leaders().relaying_connector();
         let connect = |info: &types::NodeInfo| {
             let endpoint = endpoint(&info.address).map_err(Failed::Now)?;
             let client = KvClient::new(connector.connect_lazy(&endpoint)).max_decoding_message_size(MESSAGE_BYTES_MAX);

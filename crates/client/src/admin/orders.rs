@@ -64,7 +64,8 @@ impl Leaders {
         loop {
             let (mut viewleader, ticket) = self.draw_ticket().await?;
             let request = self.request(v1::OperateRequest { ticket, ..order.clone() });
-            let reply = in_time(async { viewleader.operate(request).await.map_err(|status| (&status).into()) }).await;
+            let reply = async { viewleader.operate(request).await.map_err(|status| (&status).into()) };
+            let reply = in_time(&self.servers(), reply).await;
             let outcome = match reply.map(tonic::Response::into_inner) {
                 Ok(reply) if is_overtaken(&reply) && started.elapsed() < OVERTAKEN_MAX => continue,
                 Ok(reply) => check_refusal(reply.error).map(|accepted| accepted.map(|()| Epoch(reply.epoch))),

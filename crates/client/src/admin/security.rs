@@ -100,7 +100,7 @@ impl Leaders {
     }
 
     async fn renew_until(&self, generation: u64) -> Result<(), String> {
-        wire::credentials::renew(&self.connector(), self.sender(), &self.viewleaders(), generation).await
+        wire::credentials::renew(&self.relaying_connector(), self.sender(), &self.viewleaders(), generation).await
     }
 
     /// The first viewleader that answers decides.
@@ -139,7 +139,8 @@ impl Leaders {
         request: v1::SecureRequest,
         may_be_done: &mut bool,
     ) -> Result<v1::SecureReply, String> {
-        let channel = self.connector().connect(&endpoint(address)?).await.map_err(|error| root_cause(&error))?;
+        let channel =
+            self.relaying_connector().connect(&endpoint(address)?).await.map_err(|error| root_cause(&error))?;
         let before = std::mem::replace(may_be_done, true);
         let reply = IdentityClient::new(channel).secure(self.request(request)).await;
         if let Err(Code::PermissionDenied | Code::Unauthenticated | Code::Unimplemented) =

@@ -58,7 +58,8 @@ impl Leaders {
 
     async fn connect_to(&self, node: &NodeInfo) -> Result<VerificationClient<Channel>, Error> {
         let endpoint = endpoint(&node.address).map_err(Error::Usage)?;
-        let channel = self.connector().connect(&endpoint).await.map_err(|error| unavailable(root_cause(&error)))?;
+        let channel =
+            self.relaying_connector().connect(&endpoint).await.map_err(|error| unavailable(root_cause(&error)))?;
         Ok(VerificationClient::new(channel))
     }
 }

@@ -1,19 +1,24 @@
-//! The stream to the leading viewleader: one task that maintains it, renews leases, and repeats unanswered requests.
+//! The connection to the leading viewleader: one task that finds the leader, renews leases, and sends all requests.
 //!
-//! Requests that are open when a stream ends are sent again on the next one, unchanged. That is safe: a grant carries a
-//! request ID, a claim its number and a release its token, and everything else may be done twice. If the leader is
-//! silent for [`SILENCE_MAX`], another viewleader is asked, and names the new leader.
+//! The connection has two streams. Renewals have one to themselves, so they wait behind no other request, and count toward no
+//! limit. Requests that are open when the connection ends are sent again on the next one, unchanged. That is safe: a grant
+//! carries a request ID, a claim its number and a release its token, and everything else may be done twice. If the leader is
+//! silent for [`SILENCE_MAX`], another viewleader is asked, and names the new leader. If it names the same, the client reaches
+//! that one through a relay.
 
+use super::open_requests::{Caller, OpenRequests};
+use super::renewals::{Keeper, LeaseState, Renewal, Renewals};
 use crate::transport::leaders::Leaders;
-use std::collections::{BTreeMap, HashMap};
+use crate::transport::ways::{Line, endpoint};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until, timeout};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
-use types::{ErrorCode, LeaseId};
-use wire::connection::{endpoint, root_cause, status_text};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+use types::LeaseId;
+use wire::connection::{root_cause, status_text};
 use wire::v1;
 use wire::v1::coordination_client::CoordinationClient;
 use wire::v1::coordination_reply::Reply;
@@ -33,73 +38,73 @@ const PING_INTERVAL: Duration = Duration::from_millis(500);
 const AVOID_SILENT: Duration = Duration::from_secs(3);
 /// The pause before the next viewleader is tried.
 const RETRY_PAUSE: Duration = Duration::from_millis(40);
-/// How many requests may wait to be sent.
-const OUTGOING_LENGTH: usize = 1024;
-/// How many leases are renewed with one request.
-const RENEWALS_MAX: usize = 5_000;
 
 #[derive(Debug)]
 pub(super) enum Command {
     /// Send a request, and repeat it until it is answered or the caller has gone.
-    Call {
+    Send {
+        number: u64,
         request: Request,
-        replies: mpsc::Sender<Reply>,
-        was_sent: watch::Sender<bool>,
+        caller: Caller,
     },
-    /// Renew a lease from now on. `sent_at` is no later than the first attempt of the request that created or last renewed it.
+    /// The caller of this request has gone.
+    Forget(u64),
+    /// Renew a lease from now on.
     Keep {
+        keeper: Keeper,
         lease: LeaseId,
         ttl: Duration,
-        sent_at: Instant,
         state: watch::Sender<LeaseState>,
     },
-    StopRenewing {
-        lease: LeaseId,
-    },
-    /// Send a request whose answer does not matter.
-    Notify {
-        request: Request,
-    },
+    StopRenewing(Keeper),
 }
 
-/// What is known about a lease that is renewed here.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum LeaseState {
-    /// A request that was sent at this time created or renewed it.
-    RenewedAt(Instant),
-    Gone,
-}
-
-struct OpenRequest {
-    request: Request,
-    /// `None` if the answer does not matter.
-    replies: Option<mpsc::Sender<Reply>>,
-    was_sent: watch::Sender<bool>,
-    /// Since when the first answer is due.
-    unanswered_since: Option<Instant>,
-}
-
-struct RenewedLease {
-    ttl: Duration,
-    state: watch::Sender<LeaseState>,
-    renew_at: Instant,
-}
-
-/// A renewal on its way. Without leases it only checks that the leader is there.
-struct Renewal {
-    number: u64,
-    sent_at: Instant,
-    leases: Vec<LeaseId>,
-}
-
-struct LeaderStream {
-    requests: mpsc::Sender<v1::CoordinationRequest>,
+struct Stream {
+    /// Unbounded, but the window of [`OpenRequests`] limits what waits here.
+    requests: mpsc::UnboundedSender<v1::CoordinationRequest>,
     replies: Streaming<v1::CoordinationReply>,
+}
+
+impl Stream {
+    async fn open(leaders: &Leaders, channel: Channel) -> Result<Stream, Disconnected> {
+        let (requests, outgoing) = mpsc::unbounded_channel();
+        let call = leaders.request(UnboundedReceiverStream::new(outgoing));
+        Ok(Stream { requests, replies: CoordinationClient::new(channel).coordinate(call).await?.into_inner() })
+    }
+
+    fn send(&self, message: v1::CoordinationRequest) {
+        // If the stream has ended, its replies say why.
+        let _ended = self.requests.send(message);
+    }
+
+    /// The next reply, with the number of its request.
+    async fn next(&mut self) -> Result<(u64, Reply), Disconnected> {
+        match self.replies.message().await? {
+            None => Err(Disconnected::because("the viewleader closed the stream")),
+            Some(v1::CoordinationReply { reply: None, .. }) => {
+                Err(Disconnected::because("the viewleader gave an empty answer"))
+            }
+            Some(v1::CoordinationReply { reply: Some(Reply::NotLeader(other)), .. }) => {
+                let leader = Some(other.leader_address).filter(|leader| !leader.is_empty());
+                Err(Disconnected { leader, ..Disconnected::because("it is not the leader") })
+            }
+            Some(v1::CoordinationReply { number, reply: Some(reply) }) => Ok((number, reply)),
+        }
+    }
+}
+
+struct Connection {
+    renewals: Stream,
+    requests: Stream,
+    /// One at a time.
     renewal: Option<Renewal>,
+    last_renewal: u64,
+    /// How long the streams took to open.
+    round_trip: Duration,
     last_message_at: Instant,
 }
 
-/// Why a stream can't be used any longer.
+/// Why a connection can't be used any longer.
 struct Disconnected {
     why: String,
     /// The address of the leader, if the other end has named it.
@@ -118,93 +123,101 @@ impl Disconnected {
     }
 }
 
+impl From<Status> for Disconnected {
+    fn from(status: Status) -> Disconnected {
+        Disconnected::because(status_text(&status))
+    }
+}
+
 pub(super) struct LeaderConnection {
     leaders: Leaders,
+    /// Unbounded, but each command stands for a call or a lease that the program holds anyway.
+    commands: mpsc::UnboundedReceiver<Command>,
+    has_callers: bool,
     /// The index of the viewleader that is tried next.
     next_member: usize,
     /// The longest silence for now.
     patience: Duration,
     /// The last viewleader that didn't answer, and a task that waits for a sign of life from it.
-    silent: Option<(String, JoinHandle<()>)>,
-    last_number: u64,
-    open: BTreeMap<u64, OpenRequest>,
-    leases: HashMap<LeaseId, RenewedLease>,
-    last_failure: watch::Sender<String>,
+    silent: Option<(String, JoinSet<()>)>,
+    open: OpenRequests,
+    renewals: Renewals,
+    /// `None` while a leader answers.
+    last_failure: watch::Sender<Option<String>>,
     /// Looks for viewleaders that this client does not know yet.
-    search: JoinHandle<()>,
+    search: JoinSet<()>,
+}
+
+/// Whether the set's only task has not ended.
+fn is_running(task: &mut JoinSet<()>) -> bool {
+    task.try_join_next();
+    !task.is_empty()
 }
 
 impl LeaderConnection {
-    pub(super) fn new(leaders: Leaders, last_failure: watch::Sender<String>) -> LeaderConnection {
+    pub(super) fn new(
+        leaders: Leaders,
+        commands: mpsc::UnboundedReceiver<Command>,
+        last_failure: watch::Sender<Option<String>>,
+    ) -> LeaderConnection {
         LeaderConnection {
             leaders,
+            commands,
+            has_callers: true,
             next_member: 0,
             patience: SILENCE_MAX,
             silent: None,
-            last_number: 0,
-            open: BTreeMap::new(),
-            leases: HashMap::new(),
+            open: OpenRequests::default(),
+            renewals: Renewals::default(),
             last_failure,
-            search: tokio::spawn(async {}),
+            search: JoinSet::new(),
         }
     }
 
-    /// Runs until all senders of `commands` are gone and nothing is open.
-    pub(super) async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
+    /// Runs until all senders of commands are gone and nothing is open.
+    pub(super) async fn run(mut self) {
         let mut hint: Option<String> = None;
-        let mut commands_ended = false;
-        loop {
+        while !self.is_over() {
             let address = hint.take().unwrap_or_else(|| self.next_address());
-            // Commands are accepted while connecting, so that no caller has to wait for room in the queue.
-            let connected = {
-                let leaders = self.leaders.clone();
-                let connecting = connect(&leaders, &address, self.patience);
-                tokio::pin!(connecting);
-                loop {
-                    tokio::select! {
-                        connected = &mut connecting => break connected,
-                        command = commands.recv(), if !commands_ended => match command {
-                            // Its request is sent once there is a stream.
-                            Some(command) => drop(self.accept(command)),
-                            None => commands_ended = true,
-                        },
-                    }
-                }
-            };
-            self.forget_abandoned();
-            if commands_ended && self.open.is_empty() {
-                return;
-            }
+            let connected = connect(&self.leaders, &address, self.patience).await;
             let connected_at = Instant::now();
-            let disconnected = match connected {
-                Ok(mut stream) => match self.serve(&mut stream, &mut commands).await {
-                    Some(disconnected) => disconnected,
-                    None => return,
-                },
-                Err(disconnected) => disconnected,
+            let served = match connected {
+                Ok(connection) => self.serve(connection).await,
+                Err(disconnected) => Err(disconnected),
             };
-            let Disconnected { why, leader, is_silent } = disconnected;
+            let Err(Disconnected { why, leader, is_silent }) = served else { return };
+            self.open.start_over(Instant::now());
             if connected_at.elapsed() > PATIENCE_RESET_AFTER {
                 self.patience = SILENCE_MAX;
             }
             if is_silent {
-                self.patience = (2 * self.patience).min(PATIENCE_MAX);
-                let (leaders, silent) = (self.leaders.clone(), address.clone());
-                let probe = tokio::spawn(async move { drop(connect(&leaders, &silent, AVOID_SILENT).await) });
-                self.silent = Some((address.clone(), probe));
+                self.avoid(address.clone());
             }
             tracing::debug!(%address, %why, ?leader, "trying another viewleader");
-            self.last_failure.send_replace(format!("{address}: {why}"));
-            hint = leader.filter(|leader| !leader.is_empty() && *leader != address && !self.is_silent(leader));
+            self.last_failure.send_replace(Some(format!("{address}: {why}")));
+            leader.iter().for_each(|leader| self.leaders.ways().is_said_to_run(leader));
+            hint = leader.filter(|leader| *leader != address && !self.is_silent(leader));
             if hint.is_none() {
-                if self.next_member.is_multiple_of(self.leaders.count()) && self.search.is_finished() {
+                if self.next_member.is_multiple_of(self.leaders.count()) && !is_running(&mut self.search) {
                     // All known servers have failed. Others may know where the viewleaders are now.
                     let leaders = self.leaders.clone();
-                    self.search = tokio::spawn(async move { drop(leaders.view().await) });
+                    self.search.spawn(async move { drop(leaders.view().await) });
                 }
-                tokio::time::sleep(RETRY_PAUSE).await;
+                sleep(RETRY_PAUSE).await;
             }
+            self.accept_waiting();
         }
+    }
+
+    fn is_over(&self) -> bool {
+        !self.has_callers && self.open.is_empty()
+    }
+
+    fn avoid(&mut self, address: String) {
+        self.patience = (2 * self.patience).min(PATIENCE_MAX);
+        let (leaders, silent, mut probe) = (self.leaders.clone(), address.clone(), JoinSet::new());
+        probe.spawn(async move { drop(connect(&leaders, &silent, AVOID_SILENT).await) });
+        self.silent = Some((address, probe));
     }
 
     /// The next viewleader, without the silent one if there are others.
@@ -219,231 +232,109 @@ impl LeaderConnection {
         address
     }
 
-    fn is_silent(&self, address: &str) -> bool {
-        self.silent.as_ref().is_some_and(|(silent, probe)| silent == address && !probe.is_finished())
+    fn is_silent(&mut self, address: &str) -> bool {
+        self.silent.as_mut().is_some_and(|(silent, probe)| silent == address && is_running(probe))
     }
 
-    /// Returns the message that the command causes.
-    fn accept(&mut self, command: Command) -> Option<v1::CoordinationRequest> {
+    fn accept(&mut self, command: Option<Command>) {
         match command {
-            Command::Call { request, replies, was_sent } => Some(self.add_request(request, Some(replies), was_sent)),
-            Command::Notify { request } => Some(self.add_request(request, None, watch::Sender::new(false))),
-            Command::Keep { lease, ttl, sent_at, state } => {
-                self.leases.insert(lease, RenewedLease { ttl, state, renew_at: renewal_due(sent_at, ttl) });
-                None
-            }
-            Command::StopRenewing { lease } => {
-                self.leases.remove(&lease);
-                None
-            }
+            Some(Command::Send { number, request, caller }) => self.open.add(number, request, caller),
+            Some(Command::Forget(number)) => self.open.forget(number),
+            Some(Command::Keep { keeper, lease, ttl, state }) => self.renewals.begin(keeper, lease, ttl, state),
+            Some(Command::StopRenewing(keeper)) => self.renewals.stop(keeper),
+            None => self.has_callers = false,
         }
     }
 
-    fn add_request(
-        &mut self,
-        request: Request,
-        replies: Option<mpsc::Sender<Reply>>,
-        was_sent: watch::Sender<bool>,
-    ) -> v1::CoordinationRequest {
-        self.last_number += 1;
-        let open = OpenRequest { request: request.clone(), replies, was_sent, unanswered_since: None };
-        self.open.insert(self.last_number, open);
-        v1::CoordinationRequest { number: self.last_number, request: Some(request) }
+    fn accept_waiting(&mut self) {
+        while let Ok(command) = self.commands.try_recv() {
+            self.accept(Some(command));
+        }
+        self.has_callers = !(self.commands.is_closed() && self.commands.is_empty());
     }
 
-    /// Uses a stream until it ends. Returns `None` if nothing needs it any longer.
-    async fn serve(
-        &mut self,
-        stream: &mut LeaderStream,
-        commands: &mut mpsc::Receiver<Command>,
-    ) -> Option<Disconnected> {
-        let repeated: Vec<_> = self.open.iter().map(|(number, open)| (*number, open.request.clone())).collect();
-        for (number, request) in repeated {
-            // A list starts over, so the caller must forget the part that it has.
-            if matches!(request, Request::ListLeases(_) | Request::ListLocks(_)) {
-                self.deliver(number, Reply::NotLeader(v1::NotLeader::default()));
-            }
-            let message = v1::CoordinationRequest { number, request: Some(request) };
-            if let Err(disconnected) = self.send(stream, message) {
-                return Some(disconnected);
-            }
-        }
-        let mut commands_ended = false;
-        loop {
+    /// Uses a connection until it ends, or nothing needs it any longer.
+    async fn serve(&mut self, mut connection: Connection) -> Result<(), Disconnected> {
+        self.accept_waiting();
+        while !self.is_over() {
             let now = Instant::now();
-            let silent_at = self.silent_at(stream);
-            let renew_at = match stream.renewal {
-                Some(_) => None,
-                None => {
-                    let ping_at = stream.last_message_at + PING_INTERVAL;
-                    Some(self.leases.values().map(|lease| lease.renew_at).fold(ping_at, Instant::min))
-                }
-            };
-            let wake_at = [silent_at, renew_at].into_iter().flatten().min().unwrap_or(now + PING_INTERVAL);
-            tokio::select! {
-                command = commands.recv(), if !commands_ended => match command {
-                    Some(command) => {
-                        if let Some(message) = self.accept(command)
-                            && let Err(disconnected) = self.send(stream, message)
-                        {
-                            return Some(disconnected);
-                        }
-                    }
-                    None => commands_ended = true,
-                },
-                reply = stream.replies.message() => match reply {
-                    Ok(Some(reply)) => {
-                        stream.last_message_at = Instant::now();
-                        if let Err(disconnected) = self.handle_reply(stream, reply) {
-                            return Some(disconnected);
-                        }
-                    }
-                    Ok(None) => return Some(Disconnected::because("the viewleader closed the stream")),
-                    Err(status) => return Some(Disconnected::because(status_text(&status))),
-                },
-                () = sleep_until(wake_at) => {
-                    let now = Instant::now();
-                    if silent_at.is_some_and(|silent_at| silent_at <= now) {
-                        return Some(Disconnected::by_silence());
-                    }
-                    if let Err(disconnected) = self.renew_due(stream, now) {
-                        return Some(disconnected);
-                    }
-                }
+            if self.renew_at(&connection).is_some_and(|at| at <= now) {
+                let renewal = connection.renewal.insert(self.renewals.due(now));
+                let request = Some(Request::Keep(v1::KeepLeases { leases: std::mem::take(&mut renewal.leases) }));
+                connection.last_renewal += 1;
+                connection.renewals.send(v1::CoordinationRequest { number: connection.last_renewal, request });
             }
-            if commands_ended && self.open.is_empty() {
-                return None;
+            while let Some(message) = self.open.next_message(now) {
+                connection.requests.send(message);
+            }
+            let silent_at = self.silent_at(&connection);
+            let wake_at = [silent_at, self.renew_at(&connection), self.open.next_due()].into_iter().flatten().min();
+            // What has arrived comes first, so that a process that was busy doesn't take its leader for silent.
+            tokio::select! {
+                biased;
+                reply = connection.renewals.next() => self.renewed(&mut connection, reply?.1)?,
+                reply = connection.requests.next() => {
+                    let (number, reply) = reply?;
+                    self.heard(&mut connection);
+                    self.open.deliver(number, reply, Instant::now()).map_err(Disconnected::because)?;
+                }
+                () = sleep_until(wake_at.unwrap_or(now + PING_INTERVAL)) => {
+                    if silent_at.is_some_and(|silent_at| silent_at <= Instant::now()) {
+                        return Err(Disconnected::by_silence());
+                    }
+                }
+                command = self.commands.recv(), if self.has_callers => self.accept(command),
             }
         }
+        Ok(())
+    }
+
+    fn heard(&self, connection: &mut Connection) {
+        connection.last_message_at = Instant::now();
+        self.last_failure.send_if_modified(|failure| failure.take().is_some());
+    }
+
+    /// When to renew leases, or to check whether a quiet leader is there.
+    fn renew_at(&self, connection: &Connection) -> Option<Instant> {
+        let ping_at = connection.last_message_at + PING_INTERVAL;
+        connection.renewal.is_none().then(|| self.renewals.next_due().map_or(ping_at, |due_at| due_at.min(ping_at)))
     }
 
     /// When the leader has been silent for too long.
-    fn silent_at(&self, stream: &LeaderStream) -> Option<Instant> {
-        if let Some(renewal) = &stream.renewal {
+    fn silent_at(&self, connection: &Connection) -> Option<Instant> {
+        let (since, limit) = match &connection.renewal {
             // A slow commit is better than a change of leaders, as long as there is time for another attempt.
-            let ttls = renewal.leases.iter().filter_map(|lease| self.leases.get(lease)).map(|lease| lease.ttl);
-            let timeout = ttls.min().map_or(self.patience, |ttl| (ttl / 4).clamp(self.patience, RENEWAL_TIMEOUT_MAX));
-            return Some(renewal.sent_at + timeout);
-        }
-        let oldest = self.open.values().filter_map(|open| open.unanswered_since).min()?;
-        Some(oldest.max(stream.last_message_at) + self.patience)
-    }
-
-    fn send(&mut self, stream: &LeaderStream, message: v1::CoordinationRequest) -> Result<(), Disconnected> {
-        let number = message.number;
-        if stream.requests.try_send(message).is_err() {
-            return Err(Disconnected::because("the viewleader accepts no more requests"));
-        }
-        if let Some(open) = self.open.get_mut(&number) {
-            open.unanswered_since = Some(Instant::now());
-            open.was_sent.send_replace(true);
-        }
-        Ok(())
-    }
-
-    /// Renews the leases that are due. If there are none and the leader has been quiet, checks whether it is there.
-    fn renew_due(&mut self, stream: &mut LeaderStream, now: Instant) -> Result<(), Disconnected> {
-        for number in self.forget_abandoned() {
-            let forget = v1::CoordinationRequest { number: 0, request: Some(Request::Forget(number)) };
-            self.send(stream, forget)?;
-        }
-        self.leases.retain(|_, lease| !lease.state.is_closed());
-        if stream.renewal.is_some() {
-            return Ok(());
-        }
-        let is_due = |(_, lease): &(&LeaseId, &RenewedLease)| lease.renew_at <= now;
-        let due: Vec<LeaseId> = self.leases.iter().filter(is_due).map(|(id, _)| *id).take(RENEWALS_MAX).collect();
-        if due.is_empty() && now < stream.last_message_at + PING_INTERVAL {
-            return Ok(());
-        }
-        self.last_number += 1;
-        let number = self.last_number;
-        let request = Request::Keep(v1::KeepLeases { leases: due.iter().map(|lease| lease.0).collect() });
-        stream.renewal = Some(Renewal { number, sent_at: now, leases: due });
-        self.send(stream, v1::CoordinationRequest { number, request: Some(request) })
-    }
-
-    fn handle_reply(&mut self, stream: &mut LeaderStream, message: v1::CoordinationReply) -> Result<(), Disconnected> {
-        let v1::CoordinationReply { number, reply } = message;
-        let Some(reply) = reply else { return Err(Disconnected::because("the viewleader gave an empty answer")) };
-        if let Reply::NotLeader(other) = reply {
-            let leader = Some(other.leader_address);
-            return Err(Disconnected { leader, ..Disconnected::because("it is not the leader") });
-        }
-        if let Some(renewal) = stream.renewal.take_if(|renewal| renewal.number == number) {
-            return match reply {
-                Reply::Kept(kept) => {
-                    self.leases_renewed(&renewal, &kept.gone);
-                    Ok(())
-                }
-                Reply::Error(error) => Err(Disconnected::because(error.message)),
-                other => Err(Disconnected::because(format!("the answer to a renewal does not fit: {other:?}"))),
-            };
-        }
-        if let Reply::Error(error) = &reply
-            && ErrorCode::from_number(error.code).is_retryable()
-        {
-            // Either nothing was done, or the outcome is unknown. The request is repeated on the next stream.
-            return Err(Disconnected::because(error.message.clone()));
-        }
-        self.deliver(number, reply);
-        Ok(())
-    }
-
-    /// Passes an answer to the caller.
-    fn deliver(&mut self, number: u64, reply: Reply) {
-        let Some(open) = self.open.get_mut(&number) else { return };
-        open.unanswered_since = None;
-        let more_will_follow = match &reply {
-            Reply::Queued(_) | Reply::Observed(_) | Reply::NotLeader(_) => true,
-            Reply::Leases(page) => !page.last,
-            Reply::Locks(page) => !page.last,
-            _ => false,
+            Some(renewal) => (renewal.sent_at, renewal.shortest_ttl.unwrap_or_default() / 4),
+            None => (self.open.unanswered_since()?, Duration::ZERO),
         };
-        // If the caller's queue is full, the request ends, and the caller notices that its queue was closed.
-        let was_delivered = open.replies.as_ref().is_none_or(|replies| replies.try_send(reply).is_ok());
-        if !more_will_follow || !was_delivered {
-            self.open.remove(&number);
-        }
+        let limit = limit.min(RENEWAL_TIMEOUT_MAX).max(self.patience + connection.round_trip);
+        Some(since.max(connection.last_message_at) + limit)
     }
 
-    fn leases_renewed(&mut self, renewal: &Renewal, gone: &[u64]) {
-        for id in &renewal.leases {
-            if gone.contains(&id.0) {
-                if let Some(lease) = self.leases.remove(id) {
-                    lease.state.send_replace(LeaseState::Gone);
-                }
-            } else if let Some(lease) = self.leases.get_mut(id) {
-                lease.state.send_replace(LeaseState::RenewedAt(renewal.sent_at));
-                lease.renew_at = renewal_due(renewal.sent_at, lease.ttl);
+    fn renewed(&mut self, connection: &mut Connection, reply: Reply) -> Result<(), Disconnected> {
+        match (reply, connection.renewal.take()) {
+            (Reply::Kept(kept), Some(renewal)) => self.renewals.confirmed(&renewal, &kept.gone),
+            (Reply::Error(error), _) => return Err(Disconnected::because(error.message)),
+            (other, _) => {
+                return Err(Disconnected::because(format!("the answer to a renewal does not fit: {other:?}")));
             }
         }
-    }
-
-    /// Removes requests whose callers have gone. Returns their numbers.
-    fn forget_abandoned(&mut self) -> Vec<u64> {
-        let is_abandoned = |open: &OpenRequest| open.replies.as_ref().is_some_and(mpsc::Sender::is_closed);
-        self.open.extract_if(.., |_, open| is_abandoned(open)).map(|(number, _)| number).collect()
+        self.heard(connection);
+        Ok(())
     }
 }
 
-/// When to renew a lease that counts from `sent_at`.
-pub(super) fn renewal_due(sent_at: Instant, ttl: Duration) -> Instant {
-    sent_at + ttl / 3
-}
-
-async fn connect(leaders: &Leaders, address: &str, patience: Duration) -> Result<LeaderStream, Disconnected> {
+async fn connect(leaders: &Leaders, address: &str, patience: Duration) -> Result<Connection, Disconnected> {
     leaders.identify().await.map_err(|error| Disconnected::because(error.to_string()))?;
-    let connector = leaders.connector();
-    let endpoint = endpoint(address).map_err(Disconnected::because)?;
-    let (requests, outgoing) = mpsc::channel(OUTGOING_LENGTH);
+    let (ways, endpoint) = (leaders.ways(), endpoint(address).map_err(Disconnected::because)?);
     let connecting = async {
-        let channel = connector.connect(&endpoint).await.map_err(|error| Disconnected::because(root_cause(&error)))?;
-        let mut client = CoordinationClient::new(channel);
-        let replies = client.coordinate(leaders.request(ReceiverStream::new(outgoing))).await;
-        let replies = replies.map_err(|status| Disconnected::because(status_text(&status)))?;
-        Ok::<_, Disconnected>(replies.into_inner())
+        let channel = ways.connector(&Line::default()).connect(&endpoint).await;
+        let channel = channel.map_err(|error| Disconnected::because(root_cause(&error)))?;
+        let began = Instant::now();
+        let opening = futures::future::try_join(Stream::open(leaders, channel.clone()), Stream::open(leaders, channel));
+        let (renewals, requests) = opening.await?;
+        let (round_trip, last_message_at) = (began.elapsed(), Instant::now());
+        Ok(Connection { renewals, requests, renewal: None, last_renewal: 0, round_trip, last_message_at })
     };
-    let replies = timeout(patience, connecting).await.map_err(|_| Disconnected::by_silence())??;
-    Ok(LeaderStream { requests, replies, renewal: None, last_message_at: Instant::now() })
+    timeout(ways.stretch(patience), Box::pin(connecting)).await.map_err(|_| Disconnected::by_silence())?
 }

@@ -1,8 +1,10 @@
 //! Leases: they end after a time to live (TTL) unless they are renewed.
 
-use super::leader_connection::{Command, LeaseState, renewal_due};
+use super::leader_connection::Command;
+use super::renewals::{Keeper, LeaseState, renewal_due};
 use super::requests::{Coordination, mismatch};
 use crate::error::Error;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -19,8 +21,11 @@ const SAFETY_MARGIN_DIVISOR: u32 = 20;
 pub struct Lease {
     coordination: Coordination,
     id: LeaseId,
+    keeper: Keeper,
     ttl: Duration,
-    state: watch::Receiver<LeaseState>,
+    pub(super) state: watch::Receiver<LeaseState>,
+    /// The program has been told, and must not see it valid again.
+    was_lost: AtomicBool,
     revoke_on_drop: bool,
 }
 
@@ -56,21 +61,31 @@ impl Coordination {
     /// lease may exist until its TTL has passed.
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
         let ttl = Duration::from_millis(milliseconds(ttl));
-        let began = Instant::now();
+        let deadline = self.deadline();
         loop {
             // Any attempt may have created the lease, and repeating a grant doesn't renew it. So the time counts from here.
             let mut sent_at = Instant::now();
-            let id = self.grant_without_renewal(ttl).await?;
+            let id = self.grant_by(ttl, deadline).await?;
             // After a slow grant, little or nothing of that time is left.
             if renewal_due(sent_at, ttl) <= Instant::now() {
-                sent_at = Instant::now();
-                match self.keep_alive(id).await {
-                    Err(Error::LeaseGone { .. }) if began.elapsed() < self.timeout() => continue,
+                sent_at = match self.refresh(id, ttl, deadline).await {
+                    Err(Error::LeaseGone { .. }) if Instant::now() < deadline => continue,
                     Err(Error::LeaseGone { .. }) => return Err(ended_before_its_answer(id)),
                     renewed => renewed?,
-                }
+                };
             }
-            return Lease::keep(self, id, ttl, sent_at).await;
+            return Ok(Lease::keep(self, id, ttl, sent_at));
+        }
+    }
+
+    /// Renews a lease until a third of its time or more is left after the answer. Returns from when it counts.
+    async fn refresh(&self, lease: LeaseId, ttl: Duration, deadline: Instant) -> Result<Instant, Error> {
+        loop {
+            let sent_at = Instant::now();
+            self.renew_by(lease, deadline).await?;
+            if sent_at.elapsed() <= ttl * 2 / 3 {
+                return Ok(sent_at);
+            }
         }
     }
 
@@ -79,8 +94,12 @@ impl Coordination {
     /// # Errors
     /// As [`Coordination::grant`].
     pub async fn grant_without_renewal(&self, ttl: Duration) -> Result<LeaseId, Error> {
+        self.grant_by(ttl, self.deadline()).await
+    }
+
+    async fn grant_by(&self, ttl: Duration, deadline: Instant) -> Result<LeaseId, Error> {
         let grant = v1::GrantLease { client: self.client_id(), counter: self.next_number(), ttl_ms: milliseconds(ttl) };
-        match self.request(Request::Grant(grant)).await? {
+        match self.request(Request::Grant(grant), deadline).await? {
             Reply::Granted(granted) => Ok(LeaseId(granted.lease)),
             other => Err(mismatch(&other)),
         }
@@ -91,7 +110,11 @@ impl Coordination {
     /// # Errors
     /// [`Error::LeaseGone`]; [`Error::NoViewleader`], [`Error::NotDone`]; [`Error::CoordinationUnknown`].
     pub async fn keep_alive(&self, lease: LeaseId) -> Result<(), Error> {
-        match self.request(Request::Keep(v1::KeepLeases { leases: vec![lease.0] })).await? {
+        self.renew_by(lease, self.deadline()).await
+    }
+
+    async fn renew_by(&self, lease: LeaseId, deadline: Instant) -> Result<(), Error> {
+        match self.request(Request::Keep(v1::KeepLeases { leases: vec![lease.0] }), deadline).await? {
             Reply::Kept(kept) if kept.gone.is_empty() => Ok(()),
             Reply::Kept(_) => Err(lease_gone(lease)),
             other => Err(mismatch(&other)),
@@ -104,20 +127,20 @@ impl Coordination {
     /// # Errors
     /// As [`Coordination::keep_alive`].
     pub async fn adopt(&self, lease: LeaseId) -> Result<Lease, Error> {
-        let status = self.lease(lease).await?.ok_or_else(|| lease_gone(lease))?;
-        let sent_at = Instant::now();
-        self.keep_alive(lease).await?;
-        let mut adopted = Lease::keep(self, lease, status.ttl, sent_at).await?;
+        let deadline = self.deadline();
+        let found = self.list_leases(lease.0, deadline).await?.into_iter().find(|status| status.lease == lease);
+        let ttl = found.ok_or_else(|| lease_gone(lease))?.ttl;
+        let mut adopted = Lease::keep(self, lease, ttl, self.refresh(lease, ttl, deadline).await?);
         adopted.detach();
         Ok(adopted)
     }
 
-    /// Ends a lease, together with the locks and keys that depend on it. Returns whether it still existed.
+    /// Ends a lease and the locks that depend on it. Its keys are deleted shortly after. Returns whether it still existed.
     ///
     /// # Errors
     /// [`Error::NoViewleader`], [`Error::NotDone`]; [`Error::CoordinationUnknown`].
     pub async fn revoke(&self, lease: LeaseId) -> Result<bool, Error> {
-        match self.request(Request::Revoke(v1::RevokeLease { lease: lease.0 })).await? {
+        match self.request(Request::Revoke(v1::RevokeLease { lease: lease.0 }), self.deadline()).await? {
             Reply::Revoked(revoked) => Ok(revoked.was_alive),
             other => Err(mismatch(&other)),
         }
@@ -128,7 +151,7 @@ impl Coordination {
     /// # Errors
     /// [`Error::NoViewleader`], [`Error::NotDone`].
     pub async fn lease(&self, lease: LeaseId) -> Result<Option<LeaseStatus>, Error> {
-        let leases = self.list_leases(lease.0).await?;
+        let leases = self.list_leases(lease.0, self.deadline()).await?;
         Ok(leases.into_iter().find(|status| status.lease == lease))
     }
 
@@ -137,35 +160,26 @@ impl Coordination {
     /// # Errors
     /// [`Error::NoViewleader`], [`Error::NotDone`].
     pub async fn leases(&self) -> Result<Vec<LeaseStatus>, Error> {
-        self.list_leases(0).await
+        self.list_leases(0, self.deadline()).await
     }
 
     /// 0 stands for all leases.
-    async fn list_leases(&self, lease: u64) -> Result<Vec<LeaseStatus>, Error> {
-        let mut call = self.call(Request::ListLeases(v1::ListLeases { lease })).await?;
-        let mut leases = Vec::new();
-        loop {
-            match self.read_in_time(&mut call).await? {
-                Reply::Leases(page) => {
-                    leases.extend(page.leases.into_iter().map(LeaseStatus::from));
-                    if page.last {
-                        return Ok(leases);
-                    }
-                }
-                // The connection broke. The list starts over.
-                Reply::NotLeader(_) => leases.clear(),
-                other => return Err(mismatch(&other)),
-            }
-        }
+    async fn list_leases(&self, lease: u64, deadline: Instant) -> Result<Vec<LeaseStatus>, Error> {
+        let page = |reply| match reply {
+            Reply::Leases(page) => Ok((page.leases.into_iter().map(LeaseStatus::from).collect(), page.last)),
+            other => Err(mismatch(&other)),
+        };
+        self.list(Request::ListLeases(v1::ListLeases { lease }), deadline, page).await
     }
 }
 
 impl Lease {
     /// Starts to renew a lease. `sent_at` is no later than the first attempt of the request that created or last renewed it.
-    async fn keep(coordination: &Coordination, id: LeaseId, ttl: Duration, sent_at: Instant) -> Result<Lease, Error> {
-        let (sender, state) = watch::channel(LeaseState::RenewedAt(sent_at));
-        coordination.command(Command::Keep { lease: id, ttl, sent_at, state: sender }).await?;
-        Ok(Lease { coordination: coordination.clone(), id, ttl, state, revoke_on_drop: true })
+    fn keep(coordination: &Coordination, id: LeaseId, ttl: Duration, sent_at: Instant) -> Lease {
+        let ((sender, state), keeper) = (watch::channel(LeaseState::RenewedAt(sent_at)), coordination.next_number());
+        coordination.command(Command::Keep { keeper, lease: id, ttl, state: sender });
+        let (coordination, was_lost) = (coordination.clone(), AtomicBool::new(false));
+        Lease { coordination, id, keeper, ttl, state, was_lost, revoke_on_drop: true }
     }
 
     /// Its ID, as `dhtctl lease list` shows it.
@@ -183,8 +197,14 @@ impl Lease {
         self.valid_until().is_some_and(|until| Instant::now() < until)
     }
 
-    /// Resolves once the lease may have ended. It never becomes valid again.
+    /// Resolves once the lease may have ended. After that it never counts as valid again, even if a late renewal succeeds. So
+    /// drop it, which frees its locks for others.
     pub async fn lost(&self) {
+        self.ran_out().await;
+        self.was_lost.store(true, Ordering::Relaxed);
+    }
+
+    async fn ran_out(&self) {
         let mut state = self.state.clone();
         loop {
             state.mark_unchanged();
@@ -216,19 +236,17 @@ impl Lease {
         self.revoke_on_drop = false;
     }
 
-    /// Ends the lease, together with the locks and keys that depend on it. Returns whether it still existed.
+    /// Ends the lease and the locks that depend on it. Its keys are deleted shortly after. Returns whether it still existed.
     ///
     /// # Errors
     /// As [`Coordination::revoke`]. The lease then ends after its TTL.
     pub async fn revoke(mut self) -> Result<bool, Error> {
         self.revoke_on_drop = false;
-        let coordination = self.coordination.clone();
-        let id = self.id;
-        coordination.command(Command::StopRenewing { lease: id }).await?;
-        coordination.revoke(id).await
+        self.coordination.command(Command::StopRenewing(self.keeper));
+        self.coordination.revoke(self.id).await
     }
 
-    /// Until when the lease is certainly valid, unless it is revoked; `None` if it has ended. Each renewal moves this time.
+    /// Until when the lease is certainly valid, unless it is revoked; `None` if it has ended or was [lost](Lease::lost). Each renewal moves this time.
     pub fn valid_until(&self) -> Option<Instant> {
         self.end_of(*self.state.borrow())
     }
@@ -244,6 +262,7 @@ impl Lease {
     /// Counted from when the last successful renewal was sent. The viewleader starts counting later.
     fn end_of(&self, state: LeaseState) -> Option<Instant> {
         match state {
+            _ if self.was_lost.load(Ordering::Relaxed) => None,
             LeaseState::RenewedAt(sent_at) => Some(sent_at + self.ttl - self.ttl / SAFETY_MARGIN_DIVISOR),
             LeaseState::Gone => None,
         }
@@ -252,11 +271,10 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        // If a command is lost, the lease ends after its TTL.
-        self.coordination.try_command(Command::StopRenewing { lease: self.id });
+        self.coordination.command(Command::StopRenewing(self.keeper));
         if self.revoke_on_drop {
-            let request = Request::Revoke(v1::RevokeLease { lease: self.id.0 });
-            self.coordination.try_command(Command::Notify { request });
+            // If no leader answers in time, the lease ends after its TTL.
+            self.coordination.notify(Request::Revoke(v1::RevokeLease { lease: self.id.0 }));
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Locks and elections. An election is a lock whose holder publishes a value.
 
+use super::claims::Claim;
 use super::leases::Lease;
 use super::requests::{Call, Coordination, mismatch};
 use crate::error::Error;
 use bytes::Bytes;
 use std::time::Duration;
+use tokio::time::Instant;
 use types::{ErrorCode, FencingToken, LeaseId};
 use wire::v1;
 use wire::v1::coordination_reply::Reply;
@@ -32,14 +34,6 @@ pub struct HeldLock {
     pub client: String,
     /// Greater than the token of every earlier holder of this lock.
     pub token: FencingToken,
-}
-
-/// How an attempt to acquire a lock ended.
-enum ClaimOutcome {
-    Granted(FencingToken),
-    WaitedTooLong,
-    /// A later claim with the same lease overtook this one, so it does not count. Try again.
-    Overtaken,
 }
 
 /// A lock as the leading viewleader knows it.
@@ -82,80 +76,99 @@ impl Coordination {
     /// # Errors
     /// [`Error::NoViewleader`], [`Error::NotDone`], [`Error::Invalid`], [`Error::CoordinationUnknown`].
     pub async fn retire_tokens(&self, through: FencingToken) -> Result<FencingToken, Error> {
-        match self.request(Request::RetireTokens(v1::RetireTokens { through: through.0 })).await? {
+        match self.request(Request::RetireTokens(v1::RetireTokens { through: through.0 }), self.deadline()).await? {
             Reply::TokensRetired(retired) => Ok(FencingToken(retired.newest)),
             other => Err(mismatch(&other)),
         }
     }
 
-    /// Acquires a lock. Clients that wait get it in the order in which they asked. If the future is dropped, the place
-    /// in the queue remains until the lease ends, so revoke the lease.
+    /// Acquires a lock. Clients that wait get it in the order in which they asked. The first answer has to come within the
+    /// timeout, and so has the last one after the wait is over. If the call fails or its future is dropped, its claim is given
+    /// up in the background.
     ///
     /// # Errors
     /// [`Error::Held`] if another client kept it for too long; [`Error::LeaseGone`]; [`Error::NoViewleader`],
-    /// [`Error::Invalid`], [`Error::NotDone`]; [`Error::CoordinationUnknown`], after which the lock may be held until
-    /// the lease ends.
+    /// [`Error::Invalid`], [`Error::NotDone`]; [`Error::CoordinationUnknown`], after which a lock that doesn't end with its
+    /// lease may be held.
     pub async fn lock(&self, name: &str, lease: &Lease, request: impl Into<LockRequest>) -> Result<HeldLock, Error> {
-        let request = request.into();
-        let wait = request.wait != Some(Duration::ZERO);
-        let deadline = request.wait.and_then(|wait| tokio::time::Instant::now().checked_add(wait));
+        let LockRequest { client, ends_with_lease, value, wait } = request.into();
+        let mut claim = Claim::new(self, (name.to_owned(), client.clone()), lease, ends_with_lease);
+        let acquire = v1::AcquireLock {
+            name: name.to_owned(),
+            client: client.clone(),
+            lease: lease.id().0,
+            claim: 0,
+            bound: ends_with_lease,
+            value,
+            wait: wait != Some(Duration::ZERO),
+        };
+        let wait_until = wait.and_then(|wait| Instant::now().checked_add(wait));
+        let acquiring = async {
+            if let Some(token) = self.wait_for_grant(&mut claim, &acquire, wait_until).await? {
+                return Ok(token);
+            }
+            let deadline = self.deadline();
+            match claim.abandon(deadline).await? {
+                Some(token) => Ok(token),
+                None => Err(self.held_error(name, deadline).await),
+            }
+        };
+        let token = tokio::select! {
+            biased;
+            () = lease.lost() => return Err(lease.lost_error()),
+            token = acquiring => token?,
+        };
+        claim.is_granted();
+        Ok(HeldLock { name: name.to_owned(), client, token })
+    }
+
+    /// `None` if the claim still waits at `wait_until`.
+    async fn wait_for_grant(
+        &self,
+        claim: &mut Claim,
+        acquire: &v1::AcquireLock,
+        wait_until: Option<Instant>,
+    ) -> Result<Option<FencingToken>, Error> {
+        let send = |claim: &mut Claim| {
+            self.call(Request::Acquire(v1::AcquireLock { claim: claim.renumber(), ..acquire.clone() }))
+        };
+        let (mut call, first_answer_by) = (send(claim), self.deadline());
+        // Whether the claim was ever queued, and whether that was the answer to the last request.
+        let (mut has_queued, mut is_queued) = (false, false);
         loop {
-            let claim = self.next_number();
-            let acquire = Request::Acquire(v1::AcquireLock {
-                name: name.to_owned(),
-                client: request.client.clone(),
-                lease: lease.id().0,
-                claim,
-                bound: request.ends_with_lease,
-                value: request.value.clone(),
-                wait,
-            });
-            let mut call = self.call(acquire).await?;
-            let outcome = tokio::select! {
-                outcome = self.wait_for_grant(&mut call) => outcome?,
-                () = lease.lost() => return Err(lease.lost_error()),
-                () = sleep_until(deadline) => {
-                    drop(call);
-                    self.abandon(name, lease.id(), claim).await?
+            let answer = tokio::select! {
+                biased;
+                answer = call.next() => answer,
+                () = sleep_until(wait_until), if has_queued => return Ok(None),
+                () = sleep_until(Some(first_answer_by)), if !has_queued => {
+                    if !call.was_sent() {
+                        claim.is_refused();
+                    }
+                    return Err(self.unanswered(&call));
                 }
             };
-            match outcome {
-                ClaimOutcome::Granted(token) => {
-                    return Ok(HeldLock { name: name.to_owned(), client: request.client, token });
+            match answer {
+                Ok(Some(Reply::Held(held))) => return Ok(Some(FencingToken(held.token))),
+                Ok(Some(Reply::Queued(_))) => {
+                    claim.is_queued();
+                    (has_queued, is_queued) = (true, true);
                 }
-                ClaimOutcome::WaitedTooLong => return Err(self.held_error(name).await),
-                ClaimOutcome::Overtaken => {}
+                Ok(None) => is_queued = false,
+                Ok(Some(other)) => return Err(mismatch(&other)),
+                // A later claim of this lease has ended, so the request looks like a delayed copy. A new number keeps the place.
+                Err(Error::NotDone { code: ErrorCode::Conflict, .. }) if !is_queued => call = send(claim),
+                Err(error) => {
+                    if !has_queued {
+                        claim.is_refused();
+                    }
+                    return Err(error);
+                }
             }
         }
     }
 
-    async fn wait_for_grant(&self, call: &mut Call) -> Result<ClaimOutcome, Error> {
-        // The first answer must come in time. If the claim is queued, the grant may take as long as it wants.
-        let mut reply = match self.answer_in_time(call).await {
-            Err(Error::NotDone { code: ErrorCode::Conflict, .. }) => return Ok(ClaimOutcome::Overtaken),
-            first => first?,
-        };
-        loop {
-            match reply {
-                Reply::Held(held) => return Ok(ClaimOutcome::Granted(FencingToken(held.token))),
-                Reply::Queued(_) => reply = call.next().await?,
-                other => return Err(mismatch(&other)),
-            }
-        }
-    }
-
-    /// Gives up the place in the queue, unless the lock was granted meanwhile.
-    async fn abandon(&self, name: &str, lease: LeaseId, claim: u64) -> Result<ClaimOutcome, Error> {
-        let request = Request::Abandon(v1::AbandonClaim { name: name.to_owned(), lease: lease.0, claim });
-        match self.request(request).await? {
-            Reply::Held(held) => Ok(ClaimOutcome::Granted(FencingToken(held.token))),
-            Reply::Abandoned(_) => Ok(ClaimOutcome::WaitedTooLong),
-            other => Err(mismatch(&other)),
-        }
-    }
-
-    async fn held_error(&self, name: &str) -> Error {
-        let holder = match self.lock_status(name).await {
+    async fn held_error(&self, name: &str, deadline: Instant) -> Error {
+        let holder = match self.list_locks(name, deadline).await.map(|mut locks| locks.pop()) {
             Ok(Some(lock)) => lock.client,
             Ok(None) => "another client until a moment ago".to_owned(),
             Err(error) => return error,
@@ -170,7 +183,8 @@ impl Coordination {
     /// [`Error::CoordinationUnknown`].
     pub async fn release(&self, name: &str, client: &str, token: FencingToken) -> Result<bool, Error> {
         let request = v1::ReleaseLock { name: name.to_owned(), client: client.to_owned(), token: token.0 };
-        match self.request(Request::Release(request)).await? {
+        self.wanted_locks().released(&(name.to_owned(), client.to_owned()));
+        match self.request(Request::Release(request), self.deadline()).await? {
             Reply::Released(released) => Ok(released.was_held),
             other => Err(mismatch(&other)),
         }
@@ -181,7 +195,7 @@ impl Coordination {
     /// # Errors
     /// [`Error::NotDone`].
     pub async fn lock_status(&self, name: &str) -> Result<Option<LockStatus>, Error> {
-        let locks = self.list_locks(name).await?;
+        let locks = self.list_locks(name, self.deadline()).await?;
         Ok(locks.into_iter().find(|lock| lock.name == name))
     }
 
@@ -190,26 +204,16 @@ impl Coordination {
     /// # Errors
     /// [`Error::NotDone`].
     pub async fn locks(&self) -> Result<Vec<LockStatus>, Error> {
-        self.list_locks("").await
+        self.list_locks("", self.deadline()).await
     }
 
     /// The empty name stands for all locks.
-    async fn list_locks(&self, name: &str) -> Result<Vec<LockStatus>, Error> {
-        let mut call = self.call(Request::ListLocks(v1::ListLocks { name: name.to_owned() })).await?;
-        let mut locks = Vec::new();
-        loop {
-            match self.read_in_time(&mut call).await? {
-                Reply::Locks(page) => {
-                    locks.extend(page.locks.into_iter().map(LockStatus::from));
-                    if page.last {
-                        return Ok(locks);
-                    }
-                }
-                // The connection broke. The list starts over.
-                Reply::NotLeader(_) => locks.clear(),
-                other => return Err(mismatch(&other)),
-            }
-        }
+    async fn list_locks(&self, name: &str, deadline: Instant) -> Result<Vec<LockStatus>, Error> {
+        let page = |reply| match reply {
+            Reply::Locks(page) => Ok((page.locks.into_iter().map(LockStatus::from).collect(), page.last)),
+            other => Err(mismatch(&other)),
+        };
+        self.list(Request::ListLocks(v1::ListLocks { name: name.to_owned() }), deadline, page).await
     }
 
     /// Observes who holds a lock.
@@ -217,7 +221,7 @@ impl Coordination {
     /// # Errors
     /// [`Error::NotDone`].
     pub async fn observe(&self, name: &str) -> Result<LockObserver, Error> {
-        let call = self.call(Request::Observe(v1::ObserveLock { name: name.to_owned() })).await?;
+        let call = self.call(Request::Observe(v1::ObserveLock { name: name.to_owned() }));
         Ok(LockObserver { coordination: self.clone(), name: name.to_owned(), call, reported: None })
     }
 }
@@ -239,7 +243,7 @@ impl LockObserver {
     /// [`Error::NotDone`].
     pub async fn next(&mut self) -> Result<Option<LockStatus>, Error> {
         loop {
-            match self.call.next().await {
+            match self.call.next_reply().await {
                 Ok(Reply::Observed(observed)) => {
                     let holder = observed.holder.map(LockStatus::from);
                     let token = holder.as_ref().map(|holder| holder.token);
@@ -250,9 +254,9 @@ impl LockObserver {
                 }
                 Ok(other) => return Err(mismatch(&other)),
                 // The caller was too slow to take all changes. Start again from the current holder.
-                Err(Error::NotDone { code: ErrorCode::ShuttingDown, .. }) => {
+                Err(Error::NotDone { code: ErrorCode::ShuttingDown, .. }) if self.coordination.is_running() => {
                     let request = Request::Observe(v1::ObserveLock { name: self.name.clone() });
-                    self.call = self.coordination.call(request).await?;
+                    self.call = self.coordination.call(request);
                 }
                 Err(error) => return Err(error),
             }
@@ -261,7 +265,7 @@ impl LockObserver {
 }
 
 /// `None` is never reached.
-async fn sleep_until(deadline: Option<tokio::time::Instant>) {
+async fn sleep_until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline).await,
         None => std::future::pending().await,

@@ -1,6 +1,6 @@
 //! Leases, locks and elections.
 //!
-//! [`Coordination`] keeps one stream to the leading viewleader and finds the next one if it fails. Requests that got no
+//! [`Coordination`] keeps one connection to the leading viewleader and finds the next one if it fails. Requests that got no
 //! answer are repeated; the viewleaders recognize repeated requests. A [`Lease`] renews itself and reports when it is
 //! lost. A [`HeldLock`] is a lock that depends on a lease, with its fencing token.
 //!
@@ -8,10 +8,14 @@
 //! renewal was sent. Still, a process that was suspended can act on a lock that it lost without noticing. Its writes
 //! are rejected if they carry the fencing token.
 
+mod claims;
 mod leader_connection;
 mod leases;
 mod locks;
+mod open_requests;
+mod renewals;
 mod requests;
+mod wanted_locks;
 
 pub use leases::{Lease, LeaseStatus};
 pub use locks::{HeldLock, LockObserver, LockRequest, LockStatus};

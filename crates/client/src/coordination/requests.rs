@@ -1,27 +1,35 @@
 //! [`Coordination`]: sends requests to the leading viewleader and waits for their answers.
 
 use super::leader_connection::{Command, LeaderConnection};
+use super::open_requests::{Answer, Caller, WasSent};
+use super::wanted_locks::WantedLocks;
 use crate::error::Error;
 use crate::transport::leaders::Leaders;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout_at};
 use types::ErrorCode;
 use wire::v1;
 use wire::v1::coordination_refused::Reason;
 use wire::v1::coordination_reply::Reply;
 use wire::v1::coordination_request::Request;
 
-/// How many commands may wait for the connection.
-const COMMANDS_LENGTH: usize = 1024;
-/// How many answers may wait for their caller.
-const REPLIES_LENGTH: usize = 64;
+/// How many answers may wait for their caller: more than the pages of the longest list.
+const ANSWERS_LENGTH: usize = 256;
+/// Keeps deadlines within what an [`Instant`] can represent.
+const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Ends the message about an unknown outcome.
 const HOW_TO_FIND_OUT: &str = "; dhtctl locks and dhtctl lease list show the current state";
 
-/// Manages leases and locks. Cheap to clone; clones share one stream.
+/// Manages leases and locks. Cheap to clone; clones share one connection.
+///
+/// Any number of calls may run at a time; they take turns, and renewals go first. Up to
+/// [`LOCK_WAITS_MAX`](types::limits::LOCK_WAITS_MAX) of them may wait for a lock or observe one. One more fails with
+/// [`ErrorCode::Overloaded`].
 #[derive(Clone, Debug)]
 pub struct Coordination {
     inner: Arc<Inner>,
@@ -29,11 +37,13 @@ pub struct Coordination {
 
 #[derive(Debug)]
 struct Inner {
-    commands: mpsc::Sender<Command>,
+    commands: mpsc::UnboundedSender<Command>,
     timeout: Duration,
     leaders: Leaders,
-    /// Why the last connection failed.
-    last_failure: watch::Receiver<String>,
+    /// Why the last connection failed; `None` while a leader answers.
+    last_failure: watch::Receiver<Option<String>>,
+    wanted_locks: WantedLocks,
+    runtime: Handle,
     /// A random number that makes this client's requests unique.
     client_id: u64,
     last_request: AtomicU64,
@@ -56,28 +66,49 @@ impl Coordination {
     pub fn through(leaders: Leaders, timeout: Duration) -> Result<Coordination, Error> {
         let mut id = [0; 8];
         getrandom::fill(&mut id).map_err(|error| Error::Usage(format!("the system has no random numbers: {error}")))?;
-        let (commands, queue) = mpsc::channel(COMMANDS_LENGTH);
-        let (failure, last_failure) = watch::channel("not connected yet".to_owned());
-        let (connection, servers) = (LeaderConnection::new(leaders.clone(), failure), leaders.clone());
+        let (commands, queue) = mpsc::unbounded_channel();
+        let (failure, last_failure) = watch::channel(Some("not connected yet".to_owned()));
+        let (connection, servers) = (LeaderConnection::new(leaders.clone(), queue, failure), leaders.clone());
         tokio::spawn(async move {
             tokio::select! {
                 biased;
-                () = connection.run(queue) => {}
+                () = connection.run() => {}
                 () = servers.follow_servers() => {}
             }
         });
-        let (client_id, last_request) = (u64::from_ne_bytes(id), AtomicU64::new(0));
-        Ok(Coordination {
-            inner: Arc::new(Inner { commands, timeout, leaders, last_failure, client_id, last_request }),
-        })
+        let inner = Inner {
+            commands,
+            timeout: timeout.min(TIMEOUT_MAX),
+            leaders,
+            last_failure,
+            wanted_locks: WantedLocks::default(),
+            runtime: Handle::current(),
+            client_id: u64::from_ne_bytes(id),
+            last_request: AtomicU64::new(0),
+        };
+        Ok(Coordination { inner: Arc::new(inner) })
     }
 
     pub(super) fn client_id(&self) -> u64 {
         self.inner.client_id
     }
 
-    pub(super) fn timeout(&self) -> Duration {
-        self.inner.timeout
+    pub(super) fn wanted_locks(&self) -> &WantedLocks {
+        &self.inner.wanted_locks
+    }
+
+    pub(super) fn runtime(&self) -> &Handle {
+        &self.inner.runtime
+    }
+
+    /// False once its runtime has ended.
+    pub(super) fn is_running(&self) -> bool {
+        !self.inner.commands.is_closed()
+    }
+
+    /// When a call that begins now has to end.
+    pub(super) fn deadline(&self) -> Instant {
+        Instant::now() + self.inner.timeout
     }
 
     /// A number that this client has not used before.
@@ -85,65 +116,102 @@ impl Coordination {
         self.inner.last_request.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Sends a request that has one answer, and waits for it.
-    pub(super) async fn request(&self, request: Request) -> Result<Reply, Error> {
-        let mut call = self.call(request).await?;
-        self.answer_in_time(&mut call).await
+    /// Sends a request that may change something and has one answer, and waits for it.
+    pub(super) async fn request(&self, request: Request, deadline: Instant) -> Result<Reply, Error> {
+        let mut call = self.call(request);
+        timeout_at(deadline, call.next_reply()).await.unwrap_or_else(|_| Err(self.unanswered(&call)))
+    }
+
+    /// Collects a list. `page` returns the items of an answer, and whether they are the last.
+    pub(super) async fn list<T>(
+        &self,
+        request: Request,
+        deadline: Instant,
+        page: impl Fn(Reply) -> Result<(Vec<T>, bool), Error>,
+    ) -> Result<Vec<T>, Error> {
+        let (mut call, mut items) = (self.call(request), Vec::new());
+        loop {
+            match timeout_at(deadline, call.next()).await {
+                Ok(Ok(Some(reply))) => {
+                    let (more, is_last) = page(reply)?;
+                    items.extend(more);
+                    if is_last {
+                        return Ok(items);
+                    }
+                }
+                Ok(Ok(None)) => items.clear(),
+                Ok(Err(error)) => return Err(error),
+                Err(_) if call.was_sent() => {
+                    return Err(Error::NotDone { code: ErrorCode::NoLeader, message: self.no_answer() });
+                }
+                Err(_) => return Err(self.unanswered(&call)),
+            }
+        }
     }
 
     /// Sends a request that may have several answers.
-    pub(super) async fn call(&self, request: Request) -> Result<Call, Error> {
-        let (replies, answers) = mpsc::channel(REPLIES_LENGTH);
-        let (sender, was_sent) = watch::channel(false);
-        self.command(Command::Call { request, replies, was_sent: sender }).await?;
-        Ok(Call { answers, was_sent })
+    pub(super) fn call(&self, request: Request) -> Call {
+        let ((sender, answers), was_sent) = (mpsc::channel(ANSWERS_LENGTH), WasSent::default());
+        let number = self.next_number();
+        self.command(Command::Send {
+            number,
+            request,
+            caller: Caller::Waits { answers: sender, was_sent: was_sent.clone() },
+        });
+        Call { coordination: self.clone(), number, answers, was_sent }
     }
 
-    pub(super) async fn command(&self, command: Command) -> Result<(), Error> {
-        self.inner.commands.send(command).await.map_err(|_| connection_ended())
+    /// Sends a request whose answer does not matter.
+    pub(super) fn notify(&self, request: Request) {
+        self.command(Command::Send { number: self.next_number(), request, caller: Caller::HasLeft(self.deadline()) });
     }
 
-    /// Passes a command to the connection without waiting. It is lost if the queue is full or the connection has ended.
-    pub(super) fn try_command(&self, command: Command) {
-        let _lost = self.inner.commands.try_send(command);
+    pub(super) fn command(&self, command: Command) {
+        // If the runtime has ended, a caller finds its queue closed.
+        let _ended = self.inner.commands.send(command);
     }
 
-    /// Waits for the next answer to a request that may have changed something.
-    pub(super) async fn answer_in_time(&self, call: &mut Call) -> Result<Reply, Error> {
-        if let Ok(answer) = tokio::time::timeout(self.inner.timeout, call.next()).await {
-            return answer;
+    /// The error for a request that may change something, and whose time is up.
+    pub(super) fn unanswered(&self, call: &Call) -> Error {
+        if call.was_sent() {
+            return Error::CoordinationUnknown { message: self.no_answer() + HOW_TO_FIND_OUT };
         }
-        let why = self.inner.last_failure.borrow().clone();
-        if !*call.was_sent.borrow() {
-            return Err(Error::NoViewleader { addresses: self.inner.leaders.addresses(), why });
-        }
-        let seconds = self.inner.timeout.as_secs_f64();
-        Err(Error::CoordinationUnknown { message: format!("no answer within {seconds} s ({why}){HOW_TO_FIND_OUT}") })
-    }
-
-    /// Waits for the next answer to a request that changes nothing.
-    pub(super) async fn read_in_time(&self, call: &mut Call) -> Result<Reply, Error> {
-        self.answer_in_time(call).await.map_err(|error| match error {
-            Error::CoordinationUnknown { message } => {
-                Error::NotDone { code: ErrorCode::NoLeader, message: message.replace(HOW_TO_FIND_OUT, "") }
+        match self.inner.last_failure.borrow().clone() {
+            Some(why) => Error::NoViewleader { addresses: self.inner.leaders.addresses(), why },
+            None => {
+                let message =
+                    "the call has waited behind too many others of this client; allow it more time".to_owned();
+                Error::NotDone { code: ErrorCode::Overloaded, message }
             }
-            other => other,
-        })
+        }
+    }
+
+    fn no_answer(&self) -> String {
+        let why = self.inner.last_failure.borrow().clone().unwrap_or_else(|| "the leader is busy".to_owned());
+        format!("no answer within {} s ({why})", self.inner.timeout.as_secs_f64())
     }
 }
 
-/// A request that waits for answers. Dropping it does not cancel the request.
+/// A request that waits for answers. Dropping it does not undo the request.
 #[derive(Debug)]
 pub(super) struct Call {
-    answers: mpsc::Receiver<Reply>,
-    was_sent: watch::Receiver<bool>,
+    coordination: Coordination,
+    number: u64,
+    answers: mpsc::Receiver<Answer>,
+    was_sent: WasSent,
 }
 
 impl Call {
-    /// Waits for the next answer. Refusals and failures become an [`Error`].
-    pub(super) async fn next(&mut self) -> Result<Reply, Error> {
-        let reply = self.answers.recv().await.ok_or_else(connection_ended)?;
-        match reply {
+    /// If the request has not left yet, it never will.
+    pub(super) fn was_sent(&self) -> bool {
+        *self.was_sent.get_or_init(|| false)
+    }
+
+    /// Waits for the next answer. `None` if the request was sent again, so that its answers start over. Refusals and failures
+    /// become an [`Error`].
+    pub(super) async fn next(&mut self) -> Result<Option<Reply>, Error> {
+        let Answer::Reply(reply) = self.answers.recv().await.ok_or_else(connection_ended)? else { return Ok(None) };
+        match *reply {
             Reply::Refused(refused) => Err(refusal(refused)),
             Reply::Error(error) => {
                 let (code, message) = (ErrorCode::from_number(error.code), error.message);
@@ -153,7 +221,24 @@ impl Call {
                     code => Error::NotDone { code, message },
                 })
             }
-            reply => Ok(reply),
+            reply => Ok(Some(reply)),
+        }
+    }
+
+    /// As [`Call::next`], for a caller that doesn't mind if the answers start over.
+    pub(super) async fn next_reply(&mut self) -> Result<Reply, Error> {
+        loop {
+            if let Some(reply) = self.next().await? {
+                return Ok(reply);
+            }
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        if !self.answers.is_closed() {
+            self.coordination.command(Command::Forget(self.number));
         }
     }
 }

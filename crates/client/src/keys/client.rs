@@ -3,16 +3,19 @@
 use crate::error::Error;
 use crate::keys::outcome::{DeleteOutcome, Found, PutOutcome, Route};
 use crate::keys::request_clock::RequestClock;
-use crate::keys::retry::{Answer, NO_MAP, RetriedRequest};
+use crate::keys::retry::{Answer, NO_MAP, RetriedRequest, TIMEOUT_MAX};
+use crate::keys::time_limit::TimeLimit;
 use crate::transport::leaders::Leaders;
 use crate::transport::node_streams::NodeStreams;
 use crate::transport::view_cache::ViewCache;
+use crate::transport::ways::ROUND_TRIP_MAX;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tls::Identity;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use types::{
     Condition, ErrorCode, Fence, FencingToken, LeaseId, Lifetime, Mutation, MutationKind, Page, PageQuery, PartitionId,
     RequestId, Stamp, View,
@@ -32,15 +35,14 @@ impl Default for Options {
     }
 }
 
-/// Keeps deadlines within what [`std::time::Instant`] can represent.
-const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-
 /// How long a server may take to start, when a client and its server are started together.
 const SERVER_START_MAX: Duration = Duration::from_secs(1);
 /// A client that lives no longer than this, such as a single command, needs no new certificate.
 const SHORT_LIFE: Duration = Duration::from_secs(1);
 /// How often a client without encryption looks whether it has a certificate now.
 const ENCRYPTION_CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A request whose time is up waits this much longer for a better message, if the cluster is not ready.
+const COUNTS_MAX: Duration = Duration::from_secs(1);
 /// The pause before the viewleaders are asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -53,8 +55,13 @@ async fn first_view(leaders: &Leaders, timeout: Duration) -> Result<View, Error>
         let left = timeout.saturating_sub(started.elapsed());
         // An attempt that the timeout cuts short says less than the one before it.
         answer = tokio::time::timeout(left, leaders.view()).await.unwrap_or(answer);
+        let ways = leaders.ways();
         let patience = match &answer {
             Err(Error::ViewleaderUnavailable { .. }) => timeout,
+            // The servers may be so far away that the first attempts only measure the distance.
+            Err(Error::NoViewleader { .. }) if ways.has_met_silence() => {
+                timeout.min(ways.stretch(SERVER_START_MAX + ROUND_TRIP_MAX))
+            }
             Err(Error::NoViewleader { .. }) => timeout.min(SERVER_START_MAX),
             _ => return answer,
         };
@@ -67,7 +74,7 @@ async fn first_view(leaders: &Leaders, timeout: Duration) -> Result<View, Error>
 
 /// Long-running clients of an encrypted cluster get new certificates in time, and follow a change of its authority.
 async fn keep_credentials(leaders: Leaders) {
-    let connector = leaders.connector();
+    let connector = leaders.relaying_connector();
     // Clients of a running cluster get certificates when it is moved to TLS.
     while !connector.credentials.are_installed() {
         tokio::time::sleep(ENCRYPTION_CHECK_EVERY).await;
@@ -85,6 +92,7 @@ async fn keep_credentials(leaders: Leaders) {
 pub struct Client {
     inner: Arc<Inner>,
     pub(crate) hides_namespaces: bool,
+    limit: TimeLimit,
 }
 
 #[derive(Debug)]
@@ -117,7 +125,7 @@ impl Client {
     pub async fn connect_through(leaders: Leaders, mut options: Options) -> Result<Client, Error> {
         options.timeout = options.timeout.min(TIMEOUT_MAX);
         let view = first_view(&leaders, options.timeout).await?;
-        let streams = NodeStreams::through(leaders.connector()).on_behalf_of(leaders.sender());
+        let streams = NodeStreams::of_client(&leaders.ways(), leaders.sender());
         let views = Arc::new(ViewCache::new(leaders.clone(), streams, view));
         let mut id = [0; 8];
         getrandom::fill(&mut id).map_err(|error| Error::Usage(format!("the system has no random numbers: {error}")))?;
@@ -132,7 +140,7 @@ impl Client {
             clock: RequestClock::default(),
             _view_tasks: view_tasks,
         };
-        Ok(Client { inner: Arc::new(inner), hides_namespaces: false })
+        Ok(Client { inner: Arc::new(inner), hides_namespaces: false, limit: TimeLimit::EachRequest })
     }
 
     /// A client whose scans, counts, watches and deletes of prefixes leave out the keys of
@@ -142,7 +150,18 @@ impl Client {
         Client { hides_namespaces: true, ..self }
     }
 
-    /// Reads a key. Linearizable: the result includes every write that was acknowledged before the call.
+    /// For a call of several requests, which must end within one timeout.
+    pub(crate) fn with_one_deadline(&self) -> Client {
+        Client { limit: TimeLimit::Since(Instant::now()), ..self.clone() }
+    }
+
+    /// For reads that go on as long as any of them is answered.
+    pub(crate) fn while_progressing(&self) -> Client {
+        Client { limit: TimeLimit::while_progressing(), ..self.clone() }
+    }
+
+    /// Reads a key. Linearizable: the result includes every write that was acknowledged before the call. A lock's holder
+    /// that will write the key needs [`Client::get_fenced`].
     ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::NotBootstrapped`], [`Error::NotDone`].
@@ -169,8 +188,8 @@ impl Client {
         self.put_kind(key.into(), MutationKind::Put(value.into()), condition, None).await
     }
 
-    /// As [`Client::put`], on behalf of a lock holder. Fails if the lock was granted to another client since, and that
-    /// client's token was used in this partition.
+    /// As [`Client::put`], on behalf of a lock holder. Fails once the key's partition has seen a newer token of the lock,
+    /// with a fenced write or [read](Client::get_fenced).
     ///
     /// # Errors
     /// Also [`Error::Fenced`].
@@ -206,7 +225,7 @@ impl Client {
         self.put_kind(key.into(), kind, condition, fence).await
     }
 
-    /// Writes a key that is deleted when the lease ends, unless it is written again before. If the lease has already
+    /// Writes a key that is deleted shortly after the lease ends, unless it is written again before. If the lease has already
     /// ended or never existed, the key is deleted as soon as the storage node learns of that.
     ///
     /// # Errors
@@ -353,11 +372,12 @@ impl Client {
     /// Sends a request and repeats it until it is settled.
     pub(crate) async fn request(&self, operation: ClientOperation) -> Result<Answer, Error> {
         let inner = &self.inner;
-        let outcome = RetriedRequest::new(&inner.views, operation, inner.options.timeout, &inner.clock).run().await;
+        let limit = (inner.options.timeout, &self.limit);
+        let outcome = RetriedRequest::new(&inner.views, operation, limit, &inner.clock).run().await;
         match outcome {
             Err(Error::NotDone { code: ErrorCode::NotBootstrapped, message }) => {
                 // The viewleaders know how many storage nodes are missing.
-                let counts = tokio::time::timeout(self.timeout(), inner.leaders.registered_and_expected()).await;
+                let counts = tokio::time::timeout(COUNTS_MAX, Box::pin(inner.leaders.registered_and_expected())).await;
                 Err(match counts {
                     Ok(Some((registered, expected))) => Error::NotBootstrapped { registered, expected },
                     _ => Error::NotDone { code: ErrorCode::NotBootstrapped, message },

@@ -8,6 +8,7 @@ mod request_clock;
 pub(crate) mod retry;
 pub(crate) mod scan;
 pub(crate) mod scratch;
+mod time_limit;
 pub(crate) mod transaction;
 pub(crate) mod ttls;
 pub(crate) mod watch;

@@ -75,7 +75,7 @@ impl Client {
         let partitions = self.view().partition_count.partitions_of_prefix(&prefix);
         let to_read: Vec<(PartitionId, Bytes)> = partitions.map(|partition| (partition, Bytes::new())).collect();
         // Tasks, so that their answers are taken in time while the caller is busy.
-        let reading = (self.clone(), prefix, to_read, JoinSet::new());
+        let reading = (self.while_progressing(), prefix, to_read, JoinSet::new());
         stream::try_unfold(reading, move |(client, prefix, mut to_read, mut requests)| async move {
             while requests.len() < PAGES_MAX
                 && let Some((partition, after)) = to_read.pop()

@@ -2,14 +2,15 @@
 //!
 //! The first attempt goes to the partition's primary. If it gets no answer, the next attempt takes a detour through
 //! another node, which forwards it. After that, primary and detours alternate. A primary that is only busy gets no
-//! detour. A new view ends every pause at once. All attempts carry the same request ID, so a second attempt gets the answer of the first one instead of taking effect
+//! detour, and an attempt whose data is still travelling is not repeated (P72, travelling data). A new view ends every pause at once. All attempts carry the same request ID, so a second attempt gets the answer of the first one instead of taking effect
 //! again (P28, request IDs).
 
 use crate::error::{Error, Unanswered, UnansweredCause};
 use crate::keys::outcome::{CollectedKey, Found, Transacted, Written};
 use crate::keys::request_clock::RequestClock;
+use crate::keys::time_limit::TimeLimit;
 use crate::transport::node_stream::{PendingReceipt, is_of_another_cluster};
-use crate::transport::pending::Reply;
+use crate::transport::pending::{PendingRequest, Reply, ReplyTo};
 use crate::transport::view_cache::ViewCache;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -28,6 +29,8 @@ const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 const BUSY_TIMEOUTS_MAX: u32 = 4;
 /// A node reads the pages of a scan one after the other. Asking again too soon would make it read them twice.
 const PAGE_TIME_FACTOR: u32 = 8;
+/// Keeps deadlines within what an [`Instant`] can represent.
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The pauses between attempts. The client sleeps for a random part of each, but at least half.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
@@ -64,8 +67,9 @@ pub(crate) struct RetriedRequest<'a> {
     views: &'a ViewCache,
     operation: ClientOperation,
     partition: PartitionId,
-    deadline: Instant,
+    began: Instant,
     timeout: Duration,
+    limit: &'a TimeLimit,
     clock: &'a RequestClock,
     /// An attempt may have taken effect, but its answer was lost (P29, honest outcomes).
     may_have_happened: bool,
@@ -101,7 +105,7 @@ impl<'a> RetriedRequest<'a> {
     pub(crate) fn new(
         views: &'a ViewCache,
         operation: ClientOperation,
-        timeout: Duration,
+        (timeout, limit): (Duration, &'a TimeLimit),
         clock: &'a RequestClock,
     ) -> RetriedRequest<'a> {
         let partition = operation.partition(views.routes().view.partition_count);
@@ -109,8 +113,9 @@ impl<'a> RetriedRequest<'a> {
             views,
             operation,
             partition,
-            deadline: Instant::now() + timeout,
+            began: Instant::now(),
             timeout,
+            limit,
             clock,
             may_have_happened: false,
             attempts: 0,
@@ -125,17 +130,18 @@ impl<'a> RetriedRequest<'a> {
     pub(crate) async fn run(mut self) -> Result<Answer, Error> {
         loop {
             let now = Instant::now();
-            if now >= self.deadline {
+            if now >= self.deadline() {
                 return Err(self.out_of_time());
             }
             let next = match self.send(now) {
-                Some((reply, receipt)) => match reply.await.unwrap_or_else(|_| Err(stream_closed())) {
-                    Ok(response) => match (self.handle_response(response)?, receipt) {
+                Some((reply, receipt)) => match self.wait_for(reply).await {
+                    None => return Err(self.out_of_time()),
+                    Some(Ok(response)) => match (self.handle_response(response)?, receipt) {
                         // P17 (confirmed reads): without the receipt, the value may be an old one.
                         (Next::Return(_), Some(receipt)) if !receipt.confirms().await => Next::RetryNow,
                         (next, _) => next,
                     },
-                    Err(unanswered) => self.handle_no_answer(&unanswered),
+                    Some(Err(unanswered)) => self.handle_no_answer(&unanswered),
                 },
                 None if !self.views.routes().view.has_map() => {
                     self.last_failure = Some((ErrorCode::NotBootstrapped, NO_MAP.to_owned()));
@@ -151,20 +157,42 @@ impl<'a> RetriedRequest<'a> {
                 }
             };
             match next {
-                Next::Return(answer) => return Ok(answer),
+                Next::Return(answer) => {
+                    self.limit.answered();
+                    return Ok(answer);
+                }
                 Next::RetryNow => {}
                 Next::RetryLater => self.pause().await,
             }
         }
     }
 
+    fn deadline(&self) -> Instant {
+        self.limit.deadline(self.began, self.timeout)
+    }
+
+    /// The stream looks after a deadline that stands still. `None` if one that moves has passed; only reads have such.
+    async fn wait_for(&mut self, mut reply: oneshot::Receiver<Reply>) -> Option<Reply> {
+        while self.limit.may_move() {
+            match Box::pin(tokio::time::timeout_at(self.deadline(), &mut reply)).await {
+                Ok(reply) => return Some(reply.unwrap_or_else(|_| Err(stream_closed()))),
+                Err(_) if self.deadline() <= Instant::now() => return None,
+                Err(_) => {}
+            }
+        }
+        Some(reply.await.unwrap_or_else(|_| Err(stream_closed())))
+    }
+
     /// Sends the next attempt. Returns `None` if the view knows no node for it.
     fn send(&mut self, now: Instant) -> Option<(oneshot::Receiver<Reply>, Option<PendingReceipt>)> {
         let is_page = matches!(self.operation, ClientOperation::Scan(..));
         let factor = if is_page { PAGE_TIME_FACTOR } else { self.operation.time_factor() };
-        let attempt_timeout = ATTEMPT_TIMEOUT_MIN.saturating_mul(factor << self.timeouts.min(10));
-        let attempt_deadline = self.deadline.min(now + attempt_timeout);
-        let remaining_ms = self.deadline.duration_since(now).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
+        let patience = Some(ATTEMPT_TIMEOUT_MIN.saturating_mul(factor << self.timeouts.min(10)));
+        let deadline = if self.limit.may_move() { now + TIMEOUT_MAX } else { self.deadline() };
+        let remaining_ms = self.deadline().duration_since(now).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
+        if self.may_have_happened {
+            self.operation.answer_was_lost();
+        }
         let operation = Some(self.operation.to_wire());
         // A new view can't be installed while `routes` is borrowed. It will therefore find this request, and fail it if
         // the partition has moved.
@@ -177,7 +205,7 @@ impl<'a> RetriedRequest<'a> {
         };
         let (term, receipt) = match self.operation {
             ClientOperation::Get(_) if self.attempts == 0 => {
-                routes.ask_for_receipt(self.partition, stream.preference(), now).unzip()
+                stream.preference().and_then(|prefer| routes.ask_for_receipt(self.partition, prefer, now)).unzip()
             }
             _ => (None, None),
         };
@@ -185,7 +213,9 @@ impl<'a> RetriedRequest<'a> {
         let request = v1::Request { timeout_ms: remaining_ms, vouched_term, operation, ..Default::default() };
         self.attempts += 1;
         self.sent_to = Some((node, routes.view.epoch));
-        Some((stream.push(request, Some((self.partition, routes.view.epoch)), attempt_deadline), receipt))
+        let ((caller, reply), routed) = (oneshot::channel(), Some((self.partition, routes.view.epoch)));
+        stream.push(request, PendingRequest { routed, began: now, deadline, patience, reply: ReplyTo::Caller(caller) });
+        Some((reply, receipt))
     }
 
     fn handle_response(&mut self, response: v1::Response) -> Result<Next, Error> {
@@ -240,7 +270,7 @@ impl<'a> RetriedRequest<'a> {
     }
 
     fn handle_transacted(&mut self, transacted: v1::Transacted, node: NodeId) -> Result<Next, Error> {
-        let v1::Transacted { succeeded, results, durable_on, term, .. } = transacted;
+        let v1::Transacted { succeeded, results, durable_on, term, logged } = transacted;
         let results = results.into_iter().map(OperationResult::try_from).collect::<Result<Vec<_>, _>>();
         // Callers rely on a result for each step.
         let steps = match &self.operation {
@@ -258,7 +288,8 @@ impl<'a> RetriedRequest<'a> {
         })?;
         let transacted = Transacted { succeeded, results, durable_on, term: Term(term), node };
         let fails_for_good = matches!(&self.operation, ClientOperation::Transact(asked, ..) if is_failure_final(asked));
-        if transacted.has_changed_something() || (!succeeded && fails_for_good) {
+        // P71 (settled retries).
+        if logged || transacted.has_changed_something() || (!succeeded && fails_for_good) {
             Ok(Next::Return(Answer::Transacted(transacted)))
         } else {
             self.nothing_changed(Answer::Transacted(transacted), "there was nothing to change")
@@ -359,7 +390,7 @@ impl<'a> RetriedRequest<'a> {
     async fn pause(&mut self) {
         let epoch = self.sent_to.map_or_else(|| self.views.routes().view.epoch, |(_, epoch)| epoch);
         let pause = self.backoff.next_pause().mul_f64(0.5 + 0.5 * self.views.random());
-        let until = self.deadline.min(Instant::now() + pause);
+        let until = self.deadline().min(Instant::now() + pause);
         if tokio::time::timeout_at(until, self.views.newer_than(epoch)).await.is_ok() {
             self.backoff.reset();
             self.target = Target::Primary;

@@ -129,7 +129,7 @@ impl Client {
             is_finished: false,
         };
         Scan {
-            client: self.clone(),
+            client: self.while_progressing(),
             options,
             page_bytes,
             returned: 0,

@@ -24,7 +24,7 @@ use types::{
     PartitionId, Record, Seq, Term, Transaction, TransactionOperation,
 };
 use wire::Backoff;
-use wire::requests::ClientOperation;
+use wire::requests::{ClientOperation, LogOutcome};
 
 /// How often keys are read without locks before the client falls back to locks.
 const UNLOCKED_READS_MAX: usize = 5;
@@ -164,16 +164,21 @@ impl Client {
         if transaction.then.iter().chain(&transaction.otherwise).all(is_get)
             && transaction.fence.is_none()
             && transaction.keys().any(|key| Some(count.partition_of(key)) != home)
-            && let Some(outcome) = self.read_without_locks(&transaction).await?
         {
-            return Ok(outcome);
+            let client = self.with_one_deadline();
+            return match client.read_without_locks(&transaction).await? {
+                Some(outcome) => Ok(outcome),
+                None => client.send_transaction(transaction, on_failure).await,
+            };
         }
+        self.send_transaction(transaction, on_failure).await
+    }
+
+    async fn send_transaction(&self, transaction: Transaction, on_failure: OnFailure) -> Result<Transacted, Error> {
         let token = transaction.fence.as_ref().map_or(FencingToken(0), |fence| fence.token);
         let (id, stamp) = self.new_request_id();
-        match self
-            .request(ClientOperation::Transact(Box::new(transaction), on_failure, Default::default(), id, stamp))
-            .await?
-        {
+        let operation = ClientOperation::Transact(Box::new(transaction), on_failure, LogOutcome::IfChanged, id, stamp);
+        match self.request(operation).await? {
             Answer::Transacted(outcome) => Ok(outcome),
             Answer::Fenced(newest) => Err(Error::Fenced { token, newest }),
             other => Err(other.mismatch()),
@@ -202,8 +207,32 @@ impl Client {
     /// # Errors
     /// As [`Client::transact`].
     pub async fn read_together(&self, keys: &[Bytes]) -> Result<Vec<Option<Found>>, Error> {
+        self.read_together_fenced(keys, None).await
+    }
+
+    /// As [`Client::get`], on behalf of a lock holder. The key's partition stores the token first. So no write with an older
+    /// token can come between this read and the holder's own fenced write. It costs as much as a write, once for each token.
+    ///
+    /// # Errors
+    /// Also [`Error::Fenced`].
+    pub async fn get_fenced(&self, key: impl Into<Bytes>, fence: Option<Fence>) -> Result<Option<Found>, Error> {
+        if fence.is_none() {
+            return self.get(key).await;
+        }
+        Ok(self.read_together_fenced(&[key.into()], fence).await?.pop().flatten())
+    }
+
+    /// As [`Client::read_together`], on behalf of a lock holder; see [`Client::get_fenced`].
+    ///
+    /// # Errors
+    /// As [`Client::transact`].
+    pub async fn read_together_fenced(
+        &self,
+        keys: &[Bytes],
+        fence: Option<Fence>,
+    ) -> Result<Vec<Option<Found>>, Error> {
         let then = keys.iter().map(|key| TransactionOperation::Get { key: key.clone() }).collect();
-        let outcome = self.transact(Transaction { then, ..Transaction::default() }).await?;
+        let outcome = self.transact(Transaction { then, fence, ..Transaction::default() }).await?;
         let found = |result| match result {
             OperationResult::Found(record) => Some(Found { value: record.value, version: record.seq }),
             _ => None,

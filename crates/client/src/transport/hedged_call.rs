@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use std::error::Error as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 use tonic::transport::Channel;
 use types::access::Sender;
 use types::{ClusterId, ErrorCode};
@@ -22,8 +22,6 @@ use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 
 const HEDGE_DELAY: Duration = Duration::from_millis(25);
-/// How long one server may take to answer.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long [`newest_answer`] waits for more answers after the first one.
 const GATHER_TIME: Duration = Duration::from_millis(50);
 
@@ -77,7 +75,7 @@ where
     let mut failures: Vec<(usize, CallFailure)> = Vec::new();
     loop {
         if let Some(index) = waiting.next() {
-            let answer = in_time(call(all[index].client.clone()));
+            let answer = in_time(servers, call(all[index].client.clone()));
             asked.push(async move { (index, answer.await) });
         }
         let all_asked = waiting.len() == 0;
@@ -103,8 +101,9 @@ pub(crate) async fn majority(servers: &ServerList, sender: &Sender) -> Result<Op
     let answers = Mutex::new(Vec::new());
     let ask = async |(index, server): (usize, &Server)| {
         let request = signed(sender, v1::GetViewRequest { have_epoch: u64::MAX, linearizable: false });
-        let answer =
-            in_time(async { server.client.clone().get_view(request).await.map_err(|status| (&status).into()) });
+        let answer = in_time(servers, async {
+            server.client.clone().get_view(request).await.map_err(|status| (&status).into())
+        });
         let answer = answer.await.map(|reply| cluster_from_wire(&reply.get_ref().cluster).unwrap_or_default());
         // A server that denies the request may be the right one.
         let vote = if matches!(answer, Err(CallFailure::Denied(_))) {
@@ -144,6 +143,7 @@ pub(crate) async fn majority(servers: &ServerList, sender: &Sender) -> Result<Op
 
 /// Asks all servers at once, and returns the answer with the greatest rank.
 pub(crate) async fn newest_answer<T, F, R: Ord>(
+    list: &ServerList,
     servers: &[Server],
     call: impl Fn(LeadersClient<Channel>) -> F,
     rank: impl Fn(&T) -> R,
@@ -151,9 +151,10 @@ pub(crate) async fn newest_answer<T, F, R: Ord>(
 where
     F: Future<Output = Result<T, CallFailure>>,
 {
-    let mut asked: FuturesUnordered<_> = servers.iter().map(|server| in_time(call(server.client.clone()))).collect();
+    let mut asked: FuturesUnordered<_> =
+        servers.iter().map(|server| in_time(list, call(server.client.clone()))).collect();
     let mut newest: Option<T> = None;
-    let mut until = Instant::now() + CALL_TIMEOUT;
+    let mut until = Instant::now();
     loop {
         tokio::select! {
             answer = asked.next() => match answer {
@@ -168,14 +169,17 @@ where
                 Some(Err(why)) => tracing::debug!(?why, "no useful answer"),
                 None => return newest,
             },
-            () = sleep_until(until) => return newest,
+            () = sleep_until(until), if newest.is_some() => return newest,
         }
     }
 }
 
-pub(crate) async fn in_time<T>(answer: impl Future<Output = Result<T, CallFailure>>) -> Result<T, CallFailure> {
-    let too_late = |_| Err(CallFailure::Unreachable("no answer in time".to_owned()));
-    timeout(CALL_TIMEOUT, answer).await.unwrap_or_else(too_late)
+pub(crate) async fn in_time<T>(
+    servers: &ServerList,
+    answer: impl Future<Output = Result<T, CallFailure>>,
+) -> Result<T, CallFailure> {
+    let too_late = || Err(CallFailure::Unreachable("no answer in time".to_owned()));
+    servers.in_time(Box::pin(answer)).await.unwrap_or_else(too_late)
 }
 
 /// One error for the failures of all servers: the one that helps most. What storage nodes say counts only if no

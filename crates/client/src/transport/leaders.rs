@@ -6,8 +6,9 @@
 
 use crate::error::Error;
 use crate::transport::address_cache::{AddressCache, KnownAddresses};
-use crate::transport::hedged_call::{CALL_TIMEOUT, CallFailure, first_answer, majority, newest_answer};
+use crate::transport::hedged_call::{CallFailure, first_answer, majority, newest_answer};
 use crate::transport::server_list::{Server, ServerList};
+use crate::transport::ways::Ways;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -30,7 +31,7 @@ const FOLLOW_EVERY: Duration = Duration::from_secs(10);
 /// The viewleaders of a cluster. Cheap to clone.
 ///
 /// The addresses given at the start may be those of viewleaders or storage nodes. The other viewleaders are learned
-/// from the answers.
+/// from the answers. One storage node is enough even if no other server can be reached, because it relays.
 #[derive(Clone, Debug)]
 pub struct Leaders {
     inner: Arc<Inner>,
@@ -67,8 +68,10 @@ impl Leaders {
     ///
     /// # Errors
     /// As [`Leaders::new`].
+    #[expect(clippy::needless_pass_by_value, reason = "the signature is released")]
     pub fn through(connector: Connector, addresses: &[String]) -> Result<Leaders, Error> {
-        let servers = ServerList::new(addresses, connector).map_err(|why| Error::Usage(format!("--leaders: {why}")))?;
+        let servers =
+            ServerList::new(addresses, &connector).map_err(|why| Error::Usage(format!("--leaders: {why}")))?;
         let inner = Inner {
             servers: Mutex::new(Arc::new(servers)),
             preferred: AtomicUsize::new(0),
@@ -81,6 +84,7 @@ impl Leaders {
     /// Tells with each call whose it is. Clients that are created from this value do the same.
     #[must_use]
     pub fn on_behalf_of(self, sender: Sender) -> Leaders {
+        self.ways().set_sender(&sender);
         Leaders { sender, ..self }
     }
 
@@ -104,7 +108,7 @@ impl Leaders {
             return Ok(());
         }
         if let Some((cluster, index)) = majority(&servers, &self.sender).await? {
-            self.inner.cluster.get_or_init(|| cluster);
+            self.belongs_to(cluster);
             self.inner.preferred.store(index, Ordering::Relaxed);
         }
         Ok(())
@@ -120,7 +124,20 @@ impl Leaders {
 
     /// How connections to the cluster are opened.
     pub fn connector(&self) -> Connector {
+        self.ways().base().clone()
+    }
+
+    /// For calls to any server of the cluster. It finds a relay if that is needed.
+    pub(crate) fn relaying_connector(&self) -> Connector {
         self.servers().connector().clone()
+    }
+
+    pub(crate) fn ways(&self) -> Arc<Ways> {
+        self.servers().ways().clone()
+    }
+
+    fn belongs_to(&self, cluster: ClusterId) {
+        self.ways().set_cluster(*self.inner.cluster.get_or_init(|| cluster));
     }
 
     /// The addresses of the viewleaders, as far as they are known.
@@ -225,7 +242,7 @@ impl Leaders {
         };
         let epoch = |answer: &ViewAnswer| answer.view.as_ref().map(|view| view.epoch);
         let ask = |client| ask_for_view(client, &self.sender, have, Epoch(0), Some(cluster));
-        let answer = newest_answer(&nodes, ask, epoch).await?;
+        let answer = newest_answer(&servers, &nodes, ask, epoch).await?;
         self.change_servers(|servers| servers.with_viewleaders(&answer.viewleaders));
         answer.view
     }
@@ -233,7 +250,7 @@ impl Leaders {
     /// Takes the addresses of storage nodes from a view.
     pub(crate) fn learn_from(&self, view: &View) {
         if view.cluster != ClusterId::NONE {
-            self.inner.cluster.get_or_init(|| view.cluster);
+            self.belongs_to(view.cluster);
         }
         self.change_servers(|servers| servers.with_storage_nodes(view));
     }
@@ -258,10 +275,10 @@ impl Leaders {
     ) -> Result<tonic::Streaming<v1::ViewUpdate>, String> {
         let mut client = self.servers().at(index).client.clone();
         let call = client.watch_view(self.request(v1::WatchViewRequest { have_epoch: have_epoch.0 }));
-        match tokio::time::timeout(CALL_TIMEOUT, call).await {
-            Ok(Ok(stream)) => Ok(stream.into_inner()),
-            Ok(Err(status)) => Err(status_text(&status)),
-            Err(_) => Err("no answer in time".to_owned()),
+        match self.servers().in_time(Box::pin(call)).await {
+            Some(Ok(stream)) => Ok(stream.into_inner()),
+            Some(Err(status)) => Err(status_text(&status)),
+            None => Err("no answer in time".to_owned()),
         }
     }
 

@@ -1,7 +1,9 @@
 //! Reaches the servers: the viewleaders ([`leaders`]) for the view, and each storage node on one stream ([`node_stream`]).
+//! All connections are opened by [`ways`].
 
 mod address_cache;
 mod batch_pacer;
+mod batch_size;
 pub(crate) mod hedged_call;
 pub(crate) mod leaders;
 pub(crate) mod node_stream;
@@ -10,4 +12,6 @@ pub(crate) mod pending;
 pub(crate) mod receipts;
 pub(crate) mod routes;
 pub(crate) mod server_list;
+mod transit;
 pub(crate) mod view_cache;
+pub(crate) mod ways;

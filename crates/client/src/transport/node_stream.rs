@@ -10,18 +10,22 @@
 
 use crate::error::{Unanswered, UnansweredCause};
 use crate::transport::batch_pacer::{BatchPacer, WAIT_MAX};
-use crate::transport::pending::{PendingRequest, PendingRequests, Reply, ReplyTo};
+use crate::transport::batch_size::batch_length;
+use crate::transport::pending::{PendingRequest, PendingRequests};
 use crate::transport::receipts::{Prefer, Receipts};
+use crate::transport::transit::{SharedLine, Transit};
+use crate::transport::ways::{self, Line, Ways};
 use bytes::Bytes;
-use futures::Stream;
 use futures::future::poll_fn;
-use std::collections::BTreeMap;
+use futures::{FutureExt, Stream};
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, Sleep};
 use types::access::Sender;
@@ -30,19 +34,15 @@ use types::receipt::NeededReceipt;
 use types::{Epoch, ErrorCode, NodeId, PartitionId};
 use wire::connection::{endpoint, root_cause, status_text};
 use wire::sender::signed;
-use wire::transactions::step_bytes;
 use wire::v1::kv_client::KvClient;
 use wire::{Connector, v1};
-
-/// The size of a batch. A larger request travels alone.
-const BATCH_BYTES: usize = 1 << 20;
-/// An upper estimate of what a request needs on the wire in addition to its key and value.
-const REQUEST_OVERHEAD_BYTES: usize = 64;
 
 /// What the streams to all nodes share.
 #[derive(Debug)]
 pub(crate) struct StreamContext {
     pub(crate) connector: Connector,
+    /// A client's streams connect through these instead.
+    pub(crate) ways: OnceLock<Arc<Ways>>,
     pub(crate) runtime: tokio::runtime::Handle,
     /// The cluster ID that each batch carries.
     pub(crate) cluster: OnceLock<Bytes>,
@@ -54,6 +54,7 @@ pub(crate) struct StreamContext {
     /// The task that looks after deadlines sleeps until `wake_deadlines`, because no request is pending.
     pub(crate) deadlines_idle: AtomicBool,
     pub(crate) wake_deadlines: Notify,
+    pub(crate) line: SharedLine,
 }
 
 impl StreamContext {
@@ -76,7 +77,6 @@ impl StreamContext {
 #[derive(Debug)]
 pub(crate) struct NodeStream {
     shared: Arc<Shared>,
-    connection_task: Mutex<Option<JoinHandle<()>>>,
 }
 
 #[derive(Debug)]
@@ -91,10 +91,17 @@ struct State {
     /// Counts connections, so that an old connection does not take requests from the outbox of a new one.
     connection: u64,
     is_connected: bool,
+    task: Option<JoinHandle<()>>,
     outbox: Vec<v1::Request>,
     pending: PendingRequests,
     pacer: BatchPacer,
     receipts: Receipts,
+    line: Line,
+    transit: Transit,
+    /// The last request that was given up as late, and when it began. Its answer still tells how long answers take.
+    given_up: Option<(u64, Instant)>,
+    /// Why the last connection could not be opened, until one is.
+    refusal: Option<String>,
     /// When the node last answered with anything but an error.
     served_at: Option<Instant>,
     /// Wakes the connection when the outbox is no longer empty.
@@ -128,28 +135,16 @@ impl PendingReceipt {
 impl NodeStream {
     pub(crate) fn new(address: String, context: Arc<StreamContext>) -> NodeStream {
         let shared = Arc::new(Shared { address, context, state: Mutex::default() });
-        NodeStream { shared, connection_task: Mutex::new(None) }
-    }
-
-    /// As [`NodeStream::push_pending`], for a caller that waits for the reply.
-    pub(crate) fn push(
-        &self,
-        request: v1::Request,
-        routed: Option<(PartitionId, Epoch)>,
-        deadline: Instant,
-    ) -> oneshot::Receiver<Reply> {
-        let (reply, receiver) = oneshot::channel();
-        self.push_pending(request, PendingRequest { routed, deadline, reply: ReplyTo::Caller(reply) });
-        receiver
+        NodeStream { shared }
     }
 
     /// Sends a request with the next batch, under a number that is chosen here. Never blocks.
-    pub(crate) fn push_pending(&self, mut request: v1::Request, pending: PendingRequest) {
+    pub(crate) fn push(&self, mut request: v1::Request, pending: PendingRequest) {
         let sender = {
             let mut state = self.shared.lock();
             request.number = state.pending.insert(pending);
             state.outbox.push(request);
-            self.connect(&mut state);
+            self.shared.connect(&mut state);
             state.sender.take()
         };
         if let Some(sender) = sender {
@@ -168,6 +163,9 @@ impl NodeStream {
     ) -> Option<PendingReceipt> {
         let (needed, sender) = {
             let mut state = self.shared.lock();
+            if state.line.is_relayed() {
+                return None;
+            }
             (state.receipts.ask(node, map_digest, prefer, now)?, state.sender.take())
         };
         if let Some(sender) = sender {
@@ -181,38 +179,25 @@ impl NodeStream {
         self.shared.lock().served_at.is_some_and(|at| at.elapsed() <= time)
     }
 
-    /// What matters more for the next read from this node.
-    pub(crate) fn preference(&self) -> Prefer {
+    /// What matters more for the next read from this node. P73 (client tunnels): `None` if it must not use a receipt.
+    pub(crate) fn preference(&self) -> Option<Prefer> {
         let state = self.shared.lock();
-        if state.pending.is_empty() && state.pacer.are_reads_quick() { Prefer::Latency } else { Prefer::Throughput }
-    }
-
-    /// Connects, unless there is a connection.
-    fn connect(&self, state: &mut State) {
-        if std::mem::replace(&mut state.is_connected, true) {
-            return;
-        }
-        state.connection += 1;
-        let (shared, connection) = (self.shared.clone(), state.connection);
-        let task = self.shared.context.runtime.spawn(async move {
-            let why = match run_connection(&shared, connection).await {
-                Ok(never) => match never {},
-                Err(why) => why,
-            };
-            tracing::debug!(address = %shared.address, %why, "stream ended");
-            shared.fail_all(&why);
-        });
-        *self.connection_task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
+        let is_idle = state.pending.is_empty() && state.pacer.are_reads_quick();
+        (!state.line.is_relayed()).then_some(if is_idle { Prefer::Latency } else { Prefer::Throughput })
     }
 
     pub(crate) fn address(&self) -> &str {
         &self.shared.address
     }
 
-    /// Fails all requests whose deadline has passed. Returns whether any others are pending, or a receipt.
+    /// Fails all requests that are late, or cancelled. Returns whether any others are pending, or a receipt.
     pub(crate) fn expire(&self, now: Instant) -> bool {
-        let awaits_receipt = self.shared.lock().receipts.expire(now);
-        self.shared.fail_where(UnansweredCause::TimedOut, "no answer in time", |request| request.deadline <= now)
+        let (awaits_receipt, excused) = {
+            let state = &mut *self.shared.lock();
+            state.transit.check(state.line.meter.bytes(), now);
+            (state.receipts.expire(now), self.shared.context.line.excused_for(&state.transit, now))
+        };
+        self.shared.fail_where(UnansweredCause::TimedOut, "no answer in time", |it| it.is_over(now, excused))
             || awaits_receipt
     }
 
@@ -226,7 +211,7 @@ impl NodeStream {
 
 impl Drop for NodeStream {
     fn drop(&mut self) {
-        let task = self.connection_task.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let task = self.shared.lock().task.take();
         if let Some(task) = task {
             task.abort();
         }
@@ -244,12 +229,43 @@ impl Shared {
         Unanswered { address: self.address.clone(), cause, may_have_arrived, why: why.to_owned() }
     }
 
+    /// Connects, unless there is a connection.
+    fn connect(self: &Arc<Shared>, state: &mut State) {
+        if !std::mem::replace(&mut state.is_connected, true) {
+            state.connection += 1;
+            let connecting = self.context.ways.get().map_or(Duration::ZERO, |ways| ways.stretch(Duration::ZERO));
+            (state.line, state.transit) = (Line::that_drains(), Transit::connected_in(connecting));
+            let running = run_connection(self.clone(), state.connection, state.line.clone()).boxed();
+            state.task = Some(self.context.runtime.spawn(running));
+        }
+    }
+
+    /// Lets a new connection take all requests from now on. Returns the numbers of those that the old one has taken.
+    fn hand_over(self: &Arc<Shared>) -> BTreeSet<u64> {
+        let mut state = self.lock();
+        let unsent: BTreeSet<u64> = state.outbox.iter().map(|request| request.number).collect();
+        let sent = state.pending.numbers().filter(|number| !unsent.contains(number)).collect();
+        (state.is_connected, state.pacer) = (false, BatchPacer::default());
+        self.connect(&mut state);
+        state.sender.take().into_iter().for_each(Waker::wake);
+        sent
+    }
+
+    fn fail_sent(&self, numbers: &BTreeSet<u64>, why: &str) {
+        let unanswered: Vec<_> = numbers.iter().filter_map(|number| self.lock().pending.take(*number)).collect();
+        for request in unanswered {
+            request.reply.send(Err(self.unanswered(UnansweredCause::Broken, true, why)));
+        }
+    }
+
     /// Fails all requests, because the connection has ended.
     fn fail_all(&self, why: &str) {
+        tracing::debug!(address = %self.address, why, "stream ended");
         let (unsent, sent) = {
             let mut state = self.lock();
             state.is_connected = false;
-            state.sender = None;
+            // The connection stays open until it has seen that no more batches come.
+            state.sender.take().into_iter().for_each(Waker::wake);
             state.pacer = BatchPacer::default();
             state.receipts.give_up();
             let unsent: Vec<PendingRequest> = std::mem::take(&mut state.outbox)
@@ -268,7 +284,7 @@ impl Shared {
 
     /// Fails the requests for which `matches` is true. Returns whether any others are pending.
     fn fail_where(&self, cause: UnansweredCause, why: &str, matches: impl FnMut(&PendingRequest) -> bool) -> bool {
-        let (failed, others_pending) = {
+        let (failed, refusal, others_pending) = {
             let mut state = self.lock();
             // By number: the request, and whether it was sent.
             let mut failed: BTreeMap<u64, (PendingRequest, bool)> = state
@@ -286,10 +302,14 @@ impl Shared {
                         false
                     }
                 });
+                let sent = failed.iter().find(|(_, (_, was_sent))| *was_sent);
+                state.given_up = sent.map(|(number, (request, _))| (*number, request.began)).or(state.given_up);
             }
-            (failed.into_values(), !state.pending.is_empty())
+            let refusal = if failed.is_empty() { None } else { state.refusal.clone() };
+            (failed.into_values(), refusal, !state.pending.is_empty())
         };
         for (request, was_sent) in failed {
+            let why = refusal.as_deref().filter(|_| !was_sent).unwrap_or(why);
             request.reply.send(Err(self.unanswered(cause, was_sent, why)));
         }
         others_pending
@@ -301,13 +321,20 @@ impl Shared {
         }
         let sender = {
             let (now, mut state) = (Instant::now(), self.lock());
+            state.transit.heard(batch.receiving, now);
             for response in batch.responses {
                 state.pacer.answered(&response, now);
                 if !matches!(response.result, Some(v1::response::Result::Error(_))) {
                     state.served_at = Some(now);
                 }
                 // A request that was given up is no longer pending.
-                answered.extend(state.pending.take(response.number).map(|request| (request, response)));
+                let request = state.pending.take(response.number);
+                let given_up = state.given_up.take_if(|(number, _)| *number == response.number);
+                if let Some(began) = request.as_ref().map(|request| request.began).or(given_up.map(|(_, began)| began))
+                {
+                    state.transit.answered(now - began, now);
+                }
+                answered.extend(request.map(|request| (request, response)));
             }
             if let Some(receipt) = batch.receipt {
                 state.receipts.arrived(receipt, now);
@@ -323,18 +350,43 @@ impl Shared {
     }
 }
 
-/// Connects, and distributes answers until the connection ends. Returns why it ended.
-async fn run_connection(shared: &Arc<Shared>, connection: u64) -> Result<std::convert::Infallible, String> {
-    let channel = shared.context.connector.connect(&endpoint(&shared.address)?).await;
-    let channel = channel.map_err(|error| root_cause(&error))?;
-    let mut client = KvClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+/// Connects, and distributes answers until the connection ends.
+async fn run_connection(shared: Arc<Shared>, connection: u64, line: Line) {
+    let exchanging = exchange(&shared, connection, &line);
+    let mut exchanging = std::pin::pin!(exchanging);
+    tokio::select! {
+        biased;
+        Err(why) = &mut exchanging => shared.fail_all(&why),
+        () = line.superseded() => {
+            // The node answers what it has got, and then ends the stream.
+            let sent = shared.hand_over();
+            let Err(why) = exchanging.await;
+            shared.fail_sent(&sent, &why);
+        }
+    }
+}
+
+/// Returns why the connection has ended.
+async fn exchange(shared: &Arc<Shared>, connection: u64, line: &Line) -> Result<Infallible, String> {
+    let (began, Shared { address, context, .. }) = (Instant::now(), &**shared);
+    let channel = match context.ways.get() {
+        Some(ways) => ways.connector(line).connect(&ways::endpoint(address)?).await,
+        None => context.connector.connect(&endpoint(address)?).await,
+    };
+    let channel = channel.map_err(|error| root_cause(&error));
+    {
+        let mut state = shared.lock();
+        (state.transit, state.refusal) = (Transit::connected_in(began.elapsed()), channel.as_ref().err().cloned());
+        state.pending.count_from(Instant::now());
+    }
+    let mut client = KvClient::new(channel?).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let outbound = Outbound {
         shared: shared.clone(),
         connection,
         timer: Box::pin(tokio::time::sleep(WAIT_MAX)),
         is_waiting: false,
     };
-    let sender = shared.context.sender.get().cloned().unwrap_or_default();
+    let sender = context.sender.get().cloned().unwrap_or_default();
     let mut responses =
         client.stream(signed(&sender, outbound)).await.map_err(|status| status_text(&status))?.into_inner();
     let mut answered = Vec::new();
@@ -381,13 +433,7 @@ impl Stream for Outbound {
             state.pacer.waited_in_vain();
         }
         *is_waiting = false;
-        let mut bytes = 0;
-        let fits = state.outbox.iter().take_while(|request| {
-            let before = bytes;
-            bytes += request_bytes(request);
-            before == 0 || bytes <= BATCH_BYTES
-        });
-        let count = fits.count();
+        let count = batch_length(&state.outbox);
         let requests = if count == state.outbox.len() {
             // The next batch probably has the same size.
             std::mem::replace(&mut state.outbox, Vec::with_capacity(count))
@@ -408,27 +454,4 @@ impl Stream for Outbound {
 pub(crate) fn is_of_another_cluster(response: &v1::Response) -> bool {
     matches!(&response.result, Some(v1::response::Result::Error(error))
         if ErrorCode::from_number(error.code) == ErrorCode::WrongCluster)
-}
-
-fn request_bytes(request: &v1::Request) -> usize {
-    use v1::request::Operation;
-    let compared = |condition: &Option<v1::Condition>| match condition.as_ref().and_then(|c| c.condition.as_ref()) {
-        Some(v1::condition::Condition::Value(value)) => value.len(),
-        _ => 0,
-    };
-    REQUEST_OVERHEAD_BYTES
-        + match &request.operation {
-            None => 0,
-            Some(Operation::Get(get)) => get.key.len(),
-            Some(Operation::Collect(collect)) => collect.keys.iter().map(|key| key.len() + 4).sum(),
-            Some(Operation::Transact(transact) | Operation::TransactAllOrNothing(transact)) => {
-                let condition = |one: &v1::KeyCondition| one.key.len() + compared(&one.condition) + 8;
-                let steps =
-                    transact.then.iter().chain(&transact.otherwise).map(|step| step_bytes(step) + 4).sum::<usize>();
-                steps + transact.conditions.iter().map(condition).sum::<usize>()
-            }
-            Some(Operation::Scan(scan)) => scan.prefix.len() + scan.after.len(),
-            Some(Operation::Put(put)) => put.key.len() + put.value.len() + compared(&put.condition),
-            Some(Operation::Delete(delete)) => delete.key.len() + compared(&delete.condition),
-        }
 }

@@ -4,6 +4,8 @@ use crate::error::{Unanswered, UnansweredCause};
 use crate::transport::node_stream::{NodeStream, PendingReceipt, StreamContext};
 use crate::transport::pending::{PendingRequest, Reply, ReplyTo};
 use crate::transport::receipts::Prefer;
+use crate::transport::transit::SharedLine;
+use crate::transport::ways::Ways;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -70,10 +72,12 @@ impl NodeStreams {
         NodeStreams::through(Connector::default())
     }
 
-    /// Tells with each connection whose it is. Must be called before the first request.
-    pub(crate) fn on_behalf_of(self, sender: &Sender) -> NodeStreams {
-        let _first = self.inner.context.sender.set(sender.clone());
-        self
+    /// The streams of a client: they take its ways, and tell whose they are.
+    pub(crate) fn of_client(ways: &Arc<Ways>, sender: &Sender) -> NodeStreams {
+        let streams = NodeStreams::through(ways.base().clone());
+        streams.inner.context.ways.get_or_init(|| ways.clone());
+        streams.inner.context.sender.get_or_init(|| sender.clone());
+        streams
     }
 
     /// As [`NodeStreams::new`], with connections that `connector` opens.
@@ -83,6 +87,7 @@ impl NodeStreams {
     pub fn through(connector: Connector) -> NodeStreams {
         let context = Arc::new(StreamContext {
             connector,
+            ways: OnceLock::new(),
             runtime: tokio::runtime::Handle::current(),
             cluster: OnceLock::new(),
             sender: OnceLock::new(),
@@ -90,6 +95,7 @@ impl NodeStreams {
             newer_epoch: Notify::new(),
             deadlines_idle: AtomicBool::new(false),
             wake_deadlines: Notify::new(),
+            line: SharedLine::default(),
         });
         let streams = Arc::new(Mutex::new(Streams::new()));
         let deadlines = tokio::spawn(check_deadlines(context.clone(), streams.clone()));
@@ -106,8 +112,8 @@ impl NodeStreams {
     /// Sends a request to the node at `address`, once, without routing or retries. The stream replaces the request's
     /// number.
     pub fn send(&self, address: &str, request: v1::Request, timeout: Duration) -> PendingResponse {
-        let stream = self.stream(address);
-        let reply = stream.push(request, None, Instant::now() + timeout);
+        let (caller, reply) = oneshot::channel();
+        self.stream(address).push(request, PendingRequest::single(None, timeout, ReplyTo::Caller(caller)));
         PendingResponse { reply, address: address.to_owned() }
     }
 
@@ -126,8 +132,7 @@ impl NodeStreams {
             return done(Err(Unanswered { address, cause: UnansweredCause::Refused, may_have_arrived: false, why }));
         };
         let (routed, reply) = (Some((partition, view.epoch)), ReplyTo::Callback(Box::new(done)));
-        let pending = PendingRequest { routed, deadline: Instant::now() + timeout, reply };
-        self.stream(&primary.address).push_pending(request, pending);
+        self.stream(&primary.address).push(request, PendingRequest::single(routed, timeout, reply));
     }
 
     /// Fails the requests of [`NodeStreams::send_to_primary`] that wait for a node which is not their primary in this newer view.

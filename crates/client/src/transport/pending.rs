@@ -5,6 +5,7 @@
 
 use crate::error::Unanswered;
 use std::fmt;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use types::{Epoch, PartitionId};
@@ -17,8 +18,26 @@ pub(crate) type Reply = Result<v1::Response, Unanswered>;
 pub(crate) struct PendingRequest {
     /// The partition, and the epoch of the view that chose this node. `None` if the caller chose the node.
     pub(crate) routed: Option<(PartitionId, Epoch)>,
+    pub(crate) began: Instant,
     pub(crate) deadline: Instant,
+    /// For an attempt that its caller would repeat: it fails after this time, unless its stream excuses that.
+    pub(crate) patience: Option<Duration>,
     pub(crate) reply: ReplyTo,
+}
+
+impl PendingRequest {
+    /// A request that is sent only once.
+    pub(crate) fn single(routed: Option<(PartitionId, Epoch)>, timeout: Duration, reply: ReplyTo) -> PendingRequest {
+        let began = Instant::now();
+        PendingRequest { routed, began, deadline: began + timeout, patience: None, reply }
+    }
+
+    /// Whether nobody waits for the answer any longer. No attempt is late before it has waited for `excused`.
+    pub(crate) fn is_over(&self, now: Instant, excused: Duration) -> bool {
+        let is_cancelled = || matches!(&self.reply, ReplyTo::Caller(caller) if caller.is_closed());
+        self.deadline <= now
+            || self.patience.is_some_and(|patience| now - self.began >= patience.max(excused) || is_cancelled())
+    }
 }
 
 /// Where the reply goes.
@@ -99,6 +118,17 @@ impl PendingRequests {
         taken
     }
 
+    /// The connection has only now been opened, so no request has been waiting for the node.
+    pub(crate) fn count_from(&mut self, now: Instant) {
+        self.slots.iter_mut().filter_map(|slot| slot.request.as_mut()).for_each(|request| request.began = now);
+    }
+
+    /// The numbers of all requests.
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> {
+        let slots = (0u64..).zip(&self.slots).filter(|(_, slot)| slot.request.is_some());
+        slots.map(|(index, slot)| u64::from(slot.uses) << 32 | index)
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
@@ -113,7 +143,7 @@ mod tests {
     use super::*;
 
     fn request() -> PendingRequest {
-        PendingRequest { routed: None, deadline: Instant::now(), reply: ReplyTo::Caller(oneshot::channel().0) }
+        PendingRequest::single(None, Duration::ZERO, ReplyTo::Caller(oneshot::channel().0))
     }
 
     /// Guards against a late answer that reaches the next request in the same slot.

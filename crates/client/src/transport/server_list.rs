@@ -1,12 +1,17 @@
 //! The servers that a client knows, by what they can do.
 
+use crate::transport::ways::{Line, Ways, endpoint};
+use std::sync::Arc;
+use std::time::Duration;
 use tonic::transport::Channel;
 use types::View;
 use types::limits::MESSAGE_BYTES_MAX;
 use wire::Connector;
-use wire::connection::{check_address, endpoint};
+use wire::connection::check_address;
 use wire::v1::leaders_client::LeadersClient;
 
+/// How long a near server may leave a call without any part of its answer.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many viewleaders are learned from answers.
 const LEARNED_MAX: usize = 16;
 /// How many storage nodes are kept, in case that no viewleader answers.
@@ -31,6 +36,9 @@ impl Server {
 /// Immutable: a change makes a new list.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerList {
+    ways: Arc<Ways>,
+    /// Shared by the connections to all these servers.
+    line: Line,
     connector: Connector,
     given: Vec<Server>,
     learned: Vec<Server>,
@@ -44,7 +52,9 @@ pub(crate) struct ServerList {
 impl ServerList {
     /// # Errors
     /// One line for an empty list or an invalid address.
-    pub(crate) fn new(addresses: &[String], connector: Connector) -> Result<ServerList, String> {
+    pub(crate) fn new(addresses: &[String], base: &Connector) -> Result<ServerList, String> {
+        let (ways, line) = (Ways::new(base, addresses), Line::default());
+        let connector = ways.connector(&line);
         let server = |address: &String| Server::new(address.trim(), &connector);
         let given = addresses.iter().map(server).collect::<Result<Vec<_>, _>>()?;
         if given.is_empty() {
@@ -52,11 +62,21 @@ impl ServerList {
         }
         let all = given.clone();
         let (learned, storage_nodes, given_storage_nodes) = (Vec::new(), Vec::new(), Vec::new());
-        Ok(ServerList { connector, given, learned, storage_nodes, given_storage_nodes, all })
+        Ok(ServerList { ways, line, connector, given, learned, storage_nodes, given_storage_nodes, all })
     }
 
+    pub(crate) fn ways(&self) -> &Arc<Ways> {
+        &self.ways
+    }
+
+    /// It takes the client's ways.
     pub(crate) fn connector(&self) -> &Connector {
         &self.connector
+    }
+
+    /// Waits for a server's answer; `None` if it doesn't come in time. A large view may take long to arrive.
+    pub(crate) async fn in_time<T>(&self, answer: impl Future<Output = T>) -> Option<T> {
+        self.line.meter.while_arriving(self.ways.stretch(CALL_TIMEOUT), answer).await
     }
 
     /// The servers that the user named.

@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 use wire::connection::{SILENCE_MAX, root_cause};
 use wire::connector::CONNECTION_MAX;
 use wire::pinger::Pinger;
+use wire::tunnel::Passenger;
 use wire::v1::relay_server::{Relay, RelayServer};
 use wire::{Connector, Link, tunnel, v1};
 
@@ -27,14 +28,7 @@ const OPENING_MAX: Duration = Duration::from_secs(1);
 
 type Pieces = BoxStream<'static, Result<v1::TunnelPiece, Status>>;
 
-/// Who asks for a tunnel. Each kind has places of its own.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Passenger {
-    Node,
-    Client,
-}
-
-/// The relay of one server.
+/// The relay of one server. Storage nodes and clients have separate places in it.
 pub struct RelayService {
     connector: Connector,
     pinger: Pinger,
@@ -110,7 +104,7 @@ impl RelayService {
             tunnel::write_pieces(inbound, writing).await;
             drop(place);
         }));
-        Ok(tunnel::pieces(reading).take_until(writing).map(Ok).boxed())
+        Ok(tunnel::pieces(reading, passenger).take_until(writing).map(Ok).boxed())
     }
 }
 

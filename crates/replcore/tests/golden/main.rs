@@ -13,6 +13,16 @@ macro_rules! scripts {
                 goldenscript::run(&mut ScriptedCluster::default(), concat!("tests/scripts/", stringify!($name)))
             }
         )*
+
+        /// Guards against a script that is never run.
+        #[test]
+        fn every_script_is_listed() {
+            let listed = [$(stringify!($name)),*];
+            for script in std::fs::read_dir("tests/scripts").unwrap() {
+                let name = script.unwrap().file_name();
+                assert!(listed.iter().any(|listed| name == *listed), "add {name:?} to the list in this file");
+            }
+        }
     };
 }
 
@@ -21,6 +31,7 @@ scripts![
     change_feed,
     damaged_replica,
     edits,
+    fenced_reads,
     fencing_ended_grants,
     fencing_tokens,
     forgetting_requests,
@@ -59,6 +70,7 @@ scripts![
     scenario_13_deposed_primary_fetches,
     scenario_14_late_appended_confirms_no_read,
     scenario_16_returning_learner,
+    settled_retries,
     snapshot_follows_writes,
     snapshot_for_a_majority,
     snapshot_late_answers,

@@ -251,7 +251,7 @@ mod tests {
             connection
         });
         let all = all.subscribe();
-        let service = RelayService::server(&Default::default(), move |_| all.borrow().clone());
+        let service = RelayService::server(&daemon::Environment::default(), move |_| all.borrow().clone());
         tokio::spawn(connection::server().serve_with_incoming(service, incoming));
         address
     }

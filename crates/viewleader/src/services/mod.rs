@@ -53,7 +53,7 @@ use crate::recent_views::RecentViews;
 use crate::{Config, Error};
 use activation_batcher::ActivationBatcher;
 use daemon::gate::Gate;
-use daemon::relay::{Passenger, RelayService};
+use daemon::relay::RelayService;
 use daemon::{Environment, Examiner, KnownMarks};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
@@ -66,6 +66,7 @@ use trust_generations::TrustGenerations;
 use types::{ErrorCode, View};
 use viewcore::{ClusterState, Command, Done, OrderTickets, Outcome};
 use wire::convert::error;
+use wire::tunnel::Passenger;
 use wire::v1;
 use wire::v1::relay_server::RelayServer;
 

@@ -57,7 +57,7 @@ pub(crate) async fn sign_up(process: &Process) {
         if world.below(3) == 0 {
             let _any = process.try_call("a delete", client.delete(name, Condition::None)).await;
         }
-        world.pause(0, 150).await;
+        world.pause(0, 300).await;
     }
 }
 
@@ -98,6 +98,14 @@ pub(crate) async fn read_own_writes(process: &Process) {
             process.violated("silent servers are left", &format!("a get of {key} took {:?}", at.elapsed()));
         }
         world.count("reads");
-        world.pause(50, 250).await;
+        world.pause(100, 600).await;
+    }
+}
+
+/// Always has a put on its way whose condition is false. If its answer were lost, its outcome would be unknown.
+pub(crate) async fn need_each_answer(process: &Process) {
+    while process.goes_on() {
+        let key = format!("absent/{}", process.world.number());
+        process.call("a conditional put", process.client.put(key, "", Condition::Present)).await;
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use types::{Condition, Fence, OperationResult};
+use types::{Condition, Fence};
 
 /// Long enough to find another way to the leader.
 const SAFE_TTL: Duration = Duration::from_secs(6);
@@ -21,6 +21,14 @@ pub(super) struct Counter {
     /// The leases of the programs that have got the lock, and have not let it go.
     holders: Vec<Weak<Lease>>,
     acknowledged: BTreeSet<u64>,
+}
+
+impl Counter {
+    /// How many programs believe that they hold the lock.
+    fn believers(&mut self) -> usize {
+        self.holders.retain(|holder| holder.strong_count() > 0);
+        self.holders.iter().filter_map(Weak::upgrade).filter(|lease| lease.is_held()).count()
+    }
 }
 
 impl Process {
@@ -77,7 +85,7 @@ pub(crate) async fn keep_a_lock(process: &Process) -> Option<()> {
 pub(crate) async fn count_under_a_lock(process: &Process) {
     while process.goes_on() {
         count_once(process).await;
-        process.world.pause(0, 200).await;
+        process.world.pause(0, 1000).await;
     }
 }
 
@@ -89,11 +97,11 @@ async fn count_once(process: &Process) -> Option<()> {
     locked(&ledger.counter).holders.push(Arc::downgrade(&lease));
     let fence = Fence { name: held.name.into(), token: held.token };
     let work = async {
-        let read = client.transaction().fence(fence.name.clone(), fence.token).get("counter").commit();
-        let next: u64 = match process.try_call("a fenced read", read).await.ok()?.results.pop()? {
-            OperationResult::Found(record) => std::str::from_utf8(&record.value).ok()?.parse::<u64>().ok()? + 1,
-            _ => 1,
-        };
+        let next: u64 =
+            match process.try_call("a fenced read", client.get_fenced("counter", Some(fence.clone()))).await.ok()? {
+                Some(found) => std::str::from_utf8(&found.value).ok()?.parse::<u64>().ok()? + 1,
+                None => 1,
+            };
         world.pause(0, 300).await;
         let put = client.put_fenced("counter", next.to_string(), Condition::None, Some(fence));
         let PutOutcome::Done(_) = process.try_call("a fenced put", put).await.ok()? else { return None };
@@ -105,12 +113,9 @@ async fn count_once(process: &Process) -> Option<()> {
     };
     let judge = async {
         loop {
-            let mut counter = locked(&ledger.counter);
-            counter.holders.retain(|holder| holder.strong_count() > 0);
-            if counter.holders.iter().filter_map(Weak::upgrade).filter(|lease| lease.is_held()).count() > 1 {
+            if locked(&ledger.counter).believers() > 1 {
                 process.violated("one holder", "another program believes that it holds the same lock");
             }
-            drop(counter);
             sleep(ms(20)).await;
         }
     };
@@ -136,7 +141,7 @@ pub(crate) async fn give_up_waiting(process: &Process) -> Option<()> {
             Ok(Err(error)) => process.failed("progress", &format!("locking {name}: {error}")),
             Err(_) => world.count("cancelled waits"),
         }
-        world.pause(0, 300).await;
+        world.pause(0, 1500).await;
     }
     sleep(ms(3000)).await;
     let status = process.call("a lease's state", coordination.lease(lease.id())).await??;
@@ -162,7 +167,7 @@ pub(crate) async fn wait_with_one_lease(process: &Process) -> Option<()> {
                 Err(Error::Held { .. }) if !wait.is_zero() => {}
                 Err(error) => process.failed("progress", &format!("locking {name}: {error}")),
             }
-            world.pause(100, 500).await;
+            world.pause(200, 1500).await;
         }
     };
     tokio::join!(take_turns("slow".to_owned(), ms(4000), 2000), take_turns(format!("own/{host}"), Duration::ZERO, 100));
@@ -172,7 +177,7 @@ pub(crate) async fn wait_with_one_lease(process: &Process) -> Option<()> {
 pub(crate) async fn list(process: &Process) {
     while process.goes_on() {
         process.call("a list of locks", process.coordination.locks()).await;
-        process.world.pause(200, 1000).await;
+        process.world.pause(500, 2500).await;
     }
 }
 

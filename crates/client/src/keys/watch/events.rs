@@ -71,6 +71,35 @@ pub enum WatchEvent {
     },
 }
 
+/// Whether a watch shows the present.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum WatchStatus {
+    /// It is being set up, or still reports current values. Its [cursor](crate::Watch::cursor) is not complete.
+    Loading,
+    /// All current values were reported, and changes are reported as they happen.
+    Current,
+    /// Nothing was heard of a partition for a second or more, so its keys may have changed. No change is lost: they are
+    /// reported when the partition is back.
+    #[non_exhaustive]
+    Away {
+        /// The partition that has been away for the longest time.
+        partition: PartitionId,
+    },
+    /// It has reported an error.
+    Ended,
+}
+
+/// What [`Watch::next_update`](crate::Watch::next_update) reports.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum WatchUpdate {
+    /// As from [`Watch::next`](crate::Watch::next).
+    Event(WatchEvent),
+    /// The status has changed. It is [`WatchStatus::Loading`] before the first of these.
+    Status(WatchStatus),
+}
+
 /// Events of one partition, on their way to the caller.
 #[derive(Debug)]
 pub(super) struct EventBatch {

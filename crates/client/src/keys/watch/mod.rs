@@ -17,6 +17,7 @@
 //!
 //! A caller that does not take events slows down the nodes' streams. The amount of data in between is limited.
 
+mod absence;
 mod events;
 mod initial_values;
 mod node_connection;
@@ -24,17 +25,21 @@ mod queue;
 mod subscriber;
 mod view_changes;
 
-pub use events::{Cursor, WatchEvent, WatchFrom, WatchTarget};
+pub use events::{Cursor, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
 pub use view_changes::ViewWatch;
 
 use crate::error::Error;
 use crate::keys::client::Client;
 use crate::keys::retry::NO_MAP;
+use absence::Absences;
 use bytes::Bytes;
 use events::EventBatch;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 use subscriber::{Purpose, Subscriber};
-use tokio::task::JoinHandle;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 use types::limits::KEY_BYTES_MAX;
 use types::{ErrorCode, PartitionId, Seq, namespaces};
 use wire::requests::check_key;
@@ -49,7 +54,15 @@ pub struct Watch {
     /// The watched prefix, if the keys of namespaces are left out.
     hiding_prefix: Option<Bytes>,
     failure: Option<Error>,
-    subscriber: JoinHandle<()>,
+    /// Partitions whose current values are not complete.
+    loading: BTreeSet<PartitionId>,
+    absences: watch::Receiver<Absences>,
+    reported: WatchStatus,
+    absence_max: Option<Duration>,
+    /// Until the caller asks for the status: what is needed to find it out.
+    unconfirmed: Option<(Client, Vec<PartitionId>, watch::Sender<Absences>)>,
+    runtime: tokio::runtime::Handle,
+    tasks: JoinSet<()>,
 }
 
 impl Client {
@@ -128,34 +141,122 @@ impl Client {
             _ => None,
         };
         let (sender, batches) = queue::new();
-        let subscriber = Subscriber::new(self.clone(), target, from, &partitions, sender);
-        let subscriber = tokio::spawn(subscriber.run(purpose));
-        Ok(Watch { batches, queue: VecDeque::new(), cursor, hiding_prefix, failure: None, subscriber })
+        let (absent, absences) = watch::channel(Absences::default());
+        let subscriber = Subscriber::new(self.while_progressing(), target, from, &partitions, sender, absent.clone());
+        let mut tasks = JoinSet::new();
+        tasks.spawn(subscriber.run(purpose));
+        Ok(Watch {
+            batches,
+            queue: VecDeque::new(),
+            loading: partitions.iter().copied().filter(|id| !cursor.positions.contains_key(id)).collect(),
+            cursor,
+            hiding_prefix,
+            failure: None,
+            absences,
+            reported: WatchStatus::Loading,
+            absence_max: None,
+            unconfirmed: Some((self.clone(), partitions, absent)),
+            runtime: tokio::runtime::Handle::current(),
+            tasks,
+        })
     }
 }
 
 impl Watch {
-    /// Waits for the next event. Safe to cancel.
+    /// Waits for the next event. While a partition is away, it goes on waiting. Safe to cancel.
     ///
     /// # Errors
-    /// [`Error::Compacted`], and the errors of [`Client::get`]. The watch has then ended.
+    /// [`Error::Compacted`]; while it loads, the errors of [`Client::get`]; see also [`Watch::fail_if_away_for`]. The watch has
+    /// then ended.
     pub async fn next(&mut self) -> Result<WatchEvent, Error> {
         loop {
-            if let Some((event, position)) = self.queue.pop_front() {
-                self.cursor.positions.extend(position);
+            if let Some(event) = self.take_event()? {
                 return Ok(event);
             }
-            if let Some(error) = &self.failure {
-                return Err(error.clone());
+            self.wait().await;
+        }
+    }
+
+    /// As [`Watch::next`], and also reports each change of [`Watch::status`].
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn next_update(&mut self) -> Result<WatchUpdate, Error> {
+        loop {
+            let status = self.status();
+            if status != WatchStatus::Ended && std::mem::replace(&mut self.reported, status) != status {
+                return Ok(WatchUpdate::Status(status));
             }
-            match self.batches.next().await {
+            if let Some(event) = self.take_event()? {
+                return Ok(WatchUpdate::Event(event));
+            }
+            self.wait().await;
+        }
+    }
+
+    /// Whether the events so far, with those that have arrived and wait, show the present. A partition that is away is noticed
+    /// within about five seconds. From the first call on, that costs a request to each node per second.
+    pub fn status(&mut self) -> WatchStatus {
+        if let Some((client, partitions, absences)) = self.unconfirmed.take() {
+            self.tasks.spawn_on(absence::confirm(client, partitions, absences), &self.runtime);
+        }
+        match self.absences.borrow().longest() {
+            _ if self.failure.is_some() => WatchStatus::Ended,
+            _ if self.is_loading() => WatchStatus::Loading,
+            Some((_, partition)) => WatchStatus::Away { partition },
+            None => WatchStatus::Current,
+        }
+    }
+
+    /// Whether [`Watch::status`] is [`WatchStatus::Loading`]. This costs nothing.
+    pub fn is_loading(&self) -> bool {
+        !self.loading.is_empty()
+    }
+
+    /// Lets the watch end with [`ErrorCode::Unavailable`] if a partition is away for this long.
+    #[must_use]
+    pub fn fail_if_away_for(mut self, limit: Duration) -> Watch {
+        self.absence_max = Some(limit);
+        self.status();
+        self
+    }
+
+    fn take_event(&mut self) -> Result<Option<WatchEvent>, Error> {
+        let Some((event, position)) = self.queue.pop_front() else { return self.failure.clone().map_or(Ok(None), Err) };
+        if let WatchEvent::Restarted { partition } = event {
+            self.loading.insert(partition);
+        }
+        position.into_iter().for_each(|(partition, seq)| self.advance(partition, seq));
+        Ok(Some(event))
+    }
+
+    fn advance(&mut self, partition: PartitionId, through: Seq) {
+        self.cursor.positions.insert(partition, through);
+        self.loading.remove(&partition);
+    }
+
+    /// Waits until there may be an event, a failure or another status.
+    async fn wait(&mut self) {
+        let overdue = self.absences.borrow_and_update().longest().zip(self.absence_max);
+        let overdue =
+            overdue.and_then(|((since, partition), limit)| Some((since.checked_add(limit)?, partition, limit)));
+        let (fails_at, partition, limit) = overdue.unwrap_or((Instant::now(), PartitionId::default(), Duration::ZERO));
+        tokio::select! {
+            biased;
+            batch = self.batches.next() => match batch {
                 Some(Ok(batch)) => self.enqueue(batch),
                 Some(Err(error)) => self.failure = Some(error),
-                None => {
-                    let message = "the watch ended unexpectedly".to_owned();
-                    self.failure = Some(Error::NotDone { code: ErrorCode::Internal, message });
-                }
+                None => self.failure = Some(ended_unexpectedly()),
+            },
+            Ok(()) = self.absences.changed() => {}
+            () = async { sleep_until(fails_at).await }, if overdue.is_some() => {
+                let seconds = limit.as_secs_f64();
+                let message = format!("the watch has heard nothing of {partition} for {seconds} s; resume it from its cursor");
+                self.failure = Some(Error::NotDone { code: ErrorCode::Unavailable, message });
             }
+        }
+        if self.failure.is_some() {
+            self.tasks.abort_all();
         }
     }
 
@@ -165,13 +266,14 @@ impl Watch {
     /// # Errors
     /// As there.
     pub async fn next_batch(&mut self) -> Result<(PartitionId, Vec<WatchEvent>, Option<Seq>), Error> {
-        let ended = || Error::NotDone { code: ErrorCode::Internal, message: "the watch ended unexpectedly".to_owned() };
-        let EventBatch { partition, events, complete_through } = self.batches.next().await.ok_or_else(ended)??;
+        let EventBatch { partition, events, complete_through } =
+            self.batches.next().await.ok_or_else(ended_unexpectedly)??;
         Ok((partition, events, complete_through))
     }
 
     /// The position after the last event that [`Watch::next`] returned. A later watch can continue from it with
-    /// [`WatchFrom::After`]. It does not contain partitions whose current values are still being reported.
+    /// [`WatchFrom::After`]. It is only complete once the watch [has loaded](Watch::is_loading): a watch that continues from an
+    /// earlier cursor misses current values.
     pub fn cursor(&self) -> &Cursor {
         &self.cursor
     }
@@ -191,7 +293,7 @@ impl Watch {
         let mut events = events.into_iter().peekable();
         if events.peek().is_none() {
             match self.queue.back_mut() {
-                None => drop(self.cursor.positions.insert(partition, through)),
+                None => self.advance(partition, through),
                 Some((_, position)) if position.is_none_or(|(of, _)| of == partition) => {
                     *position = Some((partition, through));
                 }
@@ -212,8 +314,6 @@ impl Watch {
     }
 }
 
-impl Drop for Watch {
-    fn drop(&mut self) {
-        self.subscriber.abort();
-    }
+fn ended_unexpectedly() -> Error {
+    Error::NotDone { code: ErrorCode::Internal, message: "the watch ended unexpectedly".to_owned() }
 }

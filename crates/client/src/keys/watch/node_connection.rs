@@ -1,17 +1,20 @@
 //! The stream on which one node reports changes.
 
+use crate::transport::ways::{Line, Ways, endpoint};
 use futures::stream::StreamExt;
 use std::convert::Infallible;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use types::access::Sender;
 use types::limits::MESSAGE_BYTES_MAX;
-use wire::connection::{endpoint, root_cause, status_text};
+use wire::connection::{root_cause, status_text};
 use wire::sender::signed;
-use wire::timing::WATCH_SILENCE_MAX;
+use wire::timing::{WATCH_PROGRESS_EVERY, WATCH_SILENCE_MAX};
+use wire::v1;
 use wire::v1::kv_client::KvClient;
-use wire::{Connector, v1};
 
 /// How much a node may send before the watch takes it.
 const WINDOW_BYTES: u32 = 512 << 10;
@@ -27,6 +30,8 @@ pub(super) enum NodeEvent {
         /// The connection's number.
         connection: u64,
         why: String,
+        /// When the silence or the vain attempt to connect began. Otherwise, now.
+        heard_at: Instant,
     },
     /// The client may not watch this. No other node will allow it either.
     Denied(String),
@@ -44,16 +49,22 @@ pub(super) struct NodeConnection {
 impl NodeConnection {
     pub(super) fn open(
         number: u64,
-        (connector, address): (Connector, String),
+        (ways, address): (Arc<Ways>, String),
         sender: Sender,
         first_request: v1::WatchRequest,
         events: mpsc::Sender<NodeEvent>,
     ) -> NodeConnection {
         let (requests, queue) = mpsc::unbounded_channel();
         let task = tokio::spawn(async move {
-            let event = match run(number, (&connector, &address), &sender, first_request, queue, &events).await {
+            let event = match run(number, (&ways, &address), &sender, first_request, queue, &events).await {
                 Ok(never) => match never {},
-                Err(End::Broken(why)) => NodeEvent::Disconnected { connection: number, why },
+                Err(End::Broken(why)) => NodeEvent::Disconnected { connection: number, why, heard_at: Instant::now() },
+                Err(End::SilentSince(heard_at)) => {
+                    NodeEvent::Disconnected { connection: number, why: format!("{address} is silent"), heard_at }
+                }
+                Err(End::Unreachable { why, since }) => {
+                    NodeEvent::Disconnected { connection: number, why, heard_at: since }
+                }
                 Err(End::Denied(why)) => NodeEvent::Denied(why),
             };
             // Fails if the watch has ended.
@@ -78,6 +89,8 @@ impl Drop for NodeConnection {
 /// Why a connection ends.
 enum End {
     Broken(String),
+    SilentSince(Instant),
+    Unreachable { why: String, since: Instant },
     Denied(String),
 }
 
@@ -89,7 +102,7 @@ impl From<String> for End {
 
 async fn run(
     connection: u64,
-    (connector, address): (&Connector, &str),
+    (ways, address): (&Arc<Ways>, &str),
     sender: &Sender,
     first_request: v1::WatchRequest,
     queue: mpsc::UnboundedReceiver<v1::WatchRequest>,
@@ -97,24 +110,33 @@ async fn run(
 ) -> Result<Infallible, End> {
     let endpoint =
         endpoint(address)?.initial_stream_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
-    let channel = connector.connect(&endpoint).await.map_err(|error| root_cause(&error))?;
-    let mut client = KvClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let line = Line::default();
     let requests = futures::stream::iter([first_request]).chain(UnboundedReceiverStream::new(queue));
-    let silent = |_| format!("{address} has been silent for {} s", WATCH_SILENCE_MAX.as_secs());
-    let call = client.watch(signed(sender, requests));
-    let mut batches = match tokio::time::timeout(WATCH_SILENCE_MAX, call).await.map_err(silent)? {
+    let (silence_max, began) = (ways.stretch(WATCH_SILENCE_MAX), Instant::now());
+    // The search for a way counts as silence, because the watch misses changes meanwhile.
+    let call = async {
+        let channel = ways.connector(&line).connect(&endpoint).await.map_err(|error| root_cause(&error))?;
+        let mut client = KvClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        Ok::<_, String>(client.watch(signed(sender, requests)).await)
+    };
+    let called = tokio::time::timeout(silence_max, call).await.map_err(|_| End::SilentSince(began))?;
+    let mut batches = match called.map_err(|why| End::Unreachable { why, since: began })? {
         Ok(batches) => batches.into_inner(),
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Err(End::Denied(status_text(&status))),
         Err(status) => return Err(status_text(&status).into()),
     };
     loop {
-        match tokio::time::timeout(WATCH_SILENCE_MAX, batches.message()).await.map_err(silent)? {
-            Ok(Some(batch)) => {
+        let heard_at = Instant::now();
+        match line.meter.while_arriving(silence_max, batches.message()).await {
+            Some(Ok(Some(batch))) => {
                 let sent = events.send(NodeEvent::Batch { connection, batch }).await;
                 sent.map_err(|_| "the watch has ended".to_owned())?;
             }
-            Ok(None) => return Err("the node closed the stream".to_owned().into()),
-            Err(status) => return Err(status_text(&status).into()),
+            Some(Ok(None)) => return Err("the node closed the stream".to_owned().into()),
+            Some(Err(status)) if heard_at.elapsed() < 2 * WATCH_PROGRESS_EVERY => {
+                return Err(status_text(&status).into());
+            }
+            Some(Err(_)) | None => return Err(End::SilentSince(heard_at)),
         }
     }
 }

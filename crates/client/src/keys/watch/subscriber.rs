@@ -1,5 +1,6 @@
 //! The task behind a watch: keeps each partition subscribed at its primary, from the partition's cursor on.
 
+use super::absence::{ABSENT_AFTER, Absences, Failures};
 use super::events::{EventBatch, WatchEvent, WatchFrom, WatchTarget};
 use super::initial_values::{self, InitialPages, StartPosition};
 use super::node_connection::{NodeConnection, NodeEvent};
@@ -11,7 +12,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use types::{ErrorCode, Lifetime, NodeId, PartitionId, Seq, View};
 use wire::{Backoff, v1};
@@ -63,6 +64,8 @@ pub(super) struct Subscriber {
     unsubscribed: BTreeMap<PartitionId, Instant>,
     /// The view that the subscriptions follow.
     view: Arc<View>,
+    failures: Failures,
+    absences: watch::Sender<Absences>,
 }
 
 #[derive(Debug)]
@@ -82,6 +85,7 @@ struct Subscription {
     /// The connection's number.
     connection: u64,
     number: u64,
+    since: Instant,
 }
 
 impl Partition {
@@ -103,6 +107,7 @@ impl Subscriber {
         from: WatchFrom,
         watched: &[PartitionId],
         batches: queue::Sender,
+        absences: watch::Sender<Absences>,
     ) -> Subscriber {
         let (node_events_sender, node_events) = mpsc::channel(NODE_EVENTS_LENGTH);
         let with_lifetimes = from == WatchFrom::CurrentWithLifetimes;
@@ -133,6 +138,8 @@ impl Subscriber {
             starting: FuturesUnordered::new(),
             unsubscribed: started.into_iter().map(|id| (id, Instant::now())).collect(),
             view,
+            failures: Failures::default(),
+            absences,
         }
     }
 
@@ -154,13 +161,15 @@ impl Subscriber {
                 self.follow_view(&view);
             }
             self.subscribe_due(&view);
+            let absence = self.failures.longest();
+            self.absences.send_if_modified(|all| std::mem::replace(&mut all.unsubscribed, absence) != absence);
             let next_due = self.unsubscribed.values().min().copied();
             let views = self.client.views().clone();
             tokio::select! {
                 Some((id, position)) = self.starting.next() => self.partition_started(id, position).await?,
                 event = self.node_events.recv() => match event {
                     Some(NodeEvent::Batch { connection, batch }) => self.handle_batch(connection, batch).await?,
-                    Some(NodeEvent::Disconnected { connection, why }) => self.disconnected(connection, &why),
+                    Some(NodeEvent::Disconnected { connection, why, heard_at }) => self.disconnected(connection, &why, heard_at),
                     Some(NodeEvent::Denied(message)) => {
                         return self.fail(Error::NotDone { code: ErrorCode::Refused, message }).await;
                     }
@@ -260,6 +269,7 @@ impl Subscriber {
             let primary = view.configuration(*id).and_then(|configuration| configuration.primary());
             let Some(node) = primary.filter(|node| view.nodes.contains_key(node)) else {
                 self.unsubscribed.insert(*id, now + PAUSE_MAX);
+                self.failures.note(*id, now);
                 continue;
             };
             self.unsubscribed.remove(id);
@@ -272,7 +282,7 @@ impl Subscriber {
             let connection = self.subscribe_at(view, node, subscriptions);
             for (id, number) in numbers {
                 if let Some(partition) = self.partitions.get_mut(&id) {
-                    partition.subscription = Some(Subscription { node, connection, number });
+                    partition.subscription = Some(Subscription { node, connection, number, since: now });
                 }
             }
         }
@@ -295,7 +305,7 @@ impl Subscriber {
         let number = self.last_number;
         let address = view.nodes.get(&node).map(|info| info.address.clone()).unwrap_or_default();
         let leaders = self.client.leaders();
-        let (server, sender) = ((leaders.connector(), address), leaders.sender().clone());
+        let (server, sender) = ((leaders.ways(), address), leaders.sender().clone());
         let connection = NodeConnection::open(number, server, sender, request, self.node_events_sender.clone());
         self.connections.insert(node, connection);
         number
@@ -321,12 +331,13 @@ impl Subscriber {
         self.connections.retain(|node, _| view.nodes.contains_key(node));
     }
 
-    fn disconnected(&mut self, connection: u64, why: &str) {
+    fn disconnected(&mut self, connection: u64, why: &str, heard_at: Instant) {
         tracing::debug!(connection, why, "a watch's stream ended");
         self.connections.retain(|_, other| other.number != connection);
         for (id, partition) in &mut self.partitions {
             if partition.subscription.is_some_and(|subscription| subscription.connection == connection) {
                 self.unsubscribed.insert(*id, partition.unsubscribe());
+                self.failures.note(*id, heard_at);
             }
         }
         self.client.views().request_refresh();
@@ -339,6 +350,8 @@ impl Subscriber {
         for part in batch.parts {
             self.handle_changes(connection, part).await?;
         }
+        let subscription = |id| self.partitions.get(&id)?.subscription.filter(|it| it.connection == connection);
+        self.failures.retain(|id| subscription(id).is_some_and(|it| it.since.elapsed() >= ABSENT_AFTER));
         Ok(())
     }
 
@@ -379,6 +392,7 @@ impl Subscriber {
             Some(End::Error(error)) => {
                 tracing::debug!(partition = %id, message = error.message, "a subscription ended");
                 self.unsubscribed.insert(id, partition.unsubscribe());
+                self.failures.note(id, Instant::now());
                 self.client.views().request_refresh();
             }
             Some(End::Compacted(oldest)) => return self.compacted(id, cursor, Seq(oldest)).await,

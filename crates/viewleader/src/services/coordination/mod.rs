@@ -31,6 +31,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
+use types::limits::LOCK_WAITS_MAX;
 use types::{ErrorCode, FencingToken, LeaseId};
 use viewcore::coordination::{self, Claim, Done, Refusal};
 use wire::convert::{Malformed, error};
@@ -40,12 +41,17 @@ use wire::v1::coordination_server::Coordination;
 
 /// Answers that wait for one client.
 const ANSWERS_WAITING_MAX: usize = 256;
-/// Open requests on one stream, including clients that wait for locks or observe them.
-const OPEN_MAX: usize = 4096;
+/// Open requests on one stream. The limit for those that wait for a lock or observe one is lower, so that they leave room for
+/// the requests that end their waits.
+const OPEN_MAX: usize = LOCK_WAITS_MAX + 4096;
+/// A stream may always have these, because a client's renewals have a stream of their own.
+const OPEN_MIN: usize = 2;
+/// Refusals that wait for one client. Beyond that, its requests wait, too.
+const REFUSALS_MAX: usize = 16;
 /// Open requests on all streams. The more there are, the fewer a single stream may have.
 const OPEN_IN_ALL_MAX: usize = 1 << 17;
-/// One stream may have at most the remaining capacity of all streams, divided by this.
-const OPEN_SHARE: usize = 8;
+/// One stream may have at most the remaining capacity of all streams, divided by this. Half of that may wait.
+const OPEN_SHARE: usize = 4;
 /// Leases or locks in one message of a list.
 const PAGE_LENGTH: usize = 500;
 
@@ -65,9 +71,18 @@ impl CoordinationService {
         CoordinationService { requests: RequestBatcher::start(leaders.group.clone()), leaders, open: Arc::default() }
     }
 
-    /// How many open requests one stream may have now.
-    fn open_max(&self) -> usize {
-        OPEN_MAX.min(OPEN_IN_ALL_MAX.saturating_sub(Arc::strong_count(&self.open)) / OPEN_SHARE)
+    /// Why a stream with this many open requests can't have another one.
+    fn lack_of_room(&self, open: usize, request: &ClientRequest) -> Option<String> {
+        let share = OPEN_IN_ALL_MAX.saturating_sub(Arc::strong_count(&self.open)) / OPEN_SHARE;
+        let is_held = |name| self.leaders.group.lock_table().read().locks().get(name).is_some();
+        let may_wait = || match request {
+            ClientRequest::Change(coordination::Request::Acquire { name, wait: true, .. }) => is_held(name),
+            other => matches!(other, ClientRequest::Observe(_)),
+        };
+        let is_full =
+            open >= OPEN_MAX.min(share).max(OPEN_MIN) || (open >= LOCK_WAITS_MAX.min(share / 2) && may_wait());
+        is_full
+            .then(|| format!("this client already has {open} open requests, such as waits for locks; end some of them"))
     }
 
     async fn run(&self, mut inbound: Streaming<v1::CoordinationRequest>, mut principal: Principal, out: &Out) {
@@ -80,11 +95,18 @@ impl CoordinationService {
             out: out.clone(),
         };
         let mut open: FuturesUnordered<BoxFuture<'static, u64>> = FuturesUnordered::new();
+        // These wait beside the open requests. If the loop waited for one, it would wait behind answers that only it can send.
+        let mut refusals = FuturesUnordered::new();
         // A separate clone sees each change of the user, also those that `principal` has already noticed during a check.
         let mut user = principal.clone();
         // The cancellation token of each open request, by its number.
         let mut cancels: HashMap<u64, CancellationToken> = HashMap::new();
         loop {
+            // Anonymous clients get one answer at a time, so they can't use up the open requests of users.
+            let takes_more = match principal.is_unknown() {
+                true => open.is_empty() && refusals.is_empty(),
+                false => refusals.len() < REFUSALS_MAX,
+            };
             let message = tokio::select! {
                 () = leader.ended.cancelled() => return self.not_leader(out),
                 () = self.leaders.stopping.cancelled() => return self.not_leader(out),
@@ -94,58 +116,57 @@ impl CoordinationService {
                     cancels.remove(&number);
                     continue;
                 }
-                message = inbound.message() => match message {
+                Some(()) = refusals.next(), if !refusals.is_empty() => continue,
+                message = inbound.message(), if takes_more => match message {
                     Ok(Some(message)) => message,
-                    // The client has disconnected.
-                    Ok(None) | Err(_) => return,
+                    // The client sends no more.
+                    Ok(None) | Err(_) => break,
                 },
             };
             let number = message.number;
-            match ClientRequest::try_from(message) {
+            let admitted = match ClientRequest::try_from(message) {
                 Ok(ClientRequest::Forget(number)) => {
-                    if let Some(cancel) = cancels.get(&number) {
-                        cancel.cancel();
-                    }
+                    cancels.get(&number).into_iter().for_each(CancellationToken::cancel);
+                    continue;
                 }
                 Ok(_) if number == 0 || cancels.contains_key(&number) => {
-                    stream.refuse(number, ErrorCode::Invalid, "the request's number is 0 or already in use").await;
+                    Err(error(ErrorCode::Invalid, "the request's number is 0 or already in use"))
                 }
-                Ok(_) if open.len() >= self.open_max() => {
-                    let why = format!("this client already has {} open requests; wait for some of them", open.len());
-                    stream.refuse(number, ErrorCode::Overloaded, &why).await;
+                Ok(request) => self.admit(&mut principal, open.len(), request),
+                Err(Malformed(why)) => {
+                    metrics::counter!("viewleader_invalid_requests_total").increment(1);
+                    Err(error(ErrorCode::Invalid, why))
                 }
+            };
+            match admitted {
                 Ok(request) => {
-                    let table = self.leaders.group.lock_table();
-                    let request = match permissions::permitted(&mut principal, request, table) {
-                        Ok(request) => request,
-                        Err(denied) => {
-                            stream.refuse(number, ErrorCode::Refused, &denied.to_string()).await;
-                            continue;
-                        }
-                    };
-                    // Anonymous clients get one answer at a time, so they can't use up the open requests of users.
-                    if principal.is_unknown() {
-                        stream.answer(number, request).await;
-                        continue;
-                    }
                     let cancel = CancellationToken::new();
                     cancels.insert(number, cancel.clone());
-                    let (stream, counted) = (stream.clone(), self.open.clone());
+                    let (stream, counted) = (stream.clone(), (!principal.is_unknown()).then(|| self.open.clone()));
                     open.push(Box::pin(async move {
-                        tokio::select! {
-                            () = cancel.cancelled() => {}
-                            () = stream.answer(number, request) => {}
-                        }
+                        cancel.run_until_cancelled(stream.answer(number, request)).await;
                         drop(counted);
                         number
                     }));
                 }
-                Err(Malformed(why)) => {
-                    metrics::counter!("viewleader_invalid_requests_total").increment(1);
-                    stream.refuse(number, ErrorCode::Invalid, &why).await;
-                }
+                Err(refusal) => refusals.push(stream.send(number, Reply::Error(refusal))),
             }
         }
+        drop(open);
+        refusals.count().await;
+    }
+
+    fn admit(
+        &self,
+        principal: &mut Principal,
+        open: usize,
+        request: ClientRequest,
+    ) -> Result<ClientRequest, v1::Error> {
+        if let Some(why) = self.lack_of_room(open, &request) {
+            return Err(error(ErrorCode::Overloaded, why));
+        }
+        let permitted = permissions::permitted(principal, request, self.leaders.group.lock_table());
+        permitted.map_err(|denied| error(ErrorCode::Refused, denied.to_string()))
     }
 
     fn not_leader(&self, out: &Out) {
@@ -185,10 +206,6 @@ impl ClientStream {
     async fn send(&self, number: u64, reply: Reply) {
         // The client may have disconnected.
         let _gone = self.out.send(Ok(v1::CoordinationReply { number, reply: Some(reply) })).await;
-    }
-
-    async fn refuse(&self, number: u64, code: ErrorCode, why: &str) {
-        self.send(number, Reply::Error(error(code, why))).await;
     }
 
     async fn answer(&self, number: u64, request: ClientRequest) {

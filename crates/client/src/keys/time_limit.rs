@@ -1,0 +1,43 @@
+//! Until when a request may be repeated.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Where the client's timeout counts from.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum TimeLimit {
+    /// From the beginning of each request.
+    #[default]
+    EachRequest,
+    /// From this time, for all requests of one call.
+    Since(Instant),
+    /// From the last answer to any request of a scan, if that is later. Its pages wait for each other on a thin line.
+    WhileProgressing(Arc<Mutex<Instant>>),
+}
+
+impl TimeLimit {
+    pub(crate) fn while_progressing() -> TimeLimit {
+        TimeLimit::WhileProgressing(Arc::new(Instant::now().into()))
+    }
+
+    /// The present deadline of a request that began at `began`.
+    pub(crate) fn deadline(&self, began: Instant, timeout: Duration) -> Instant {
+        let counts_from = match self {
+            TimeLimit::EachRequest => began,
+            TimeLimit::Since(since) => *since,
+            TimeLimit::WhileProgressing(last) => began.max(*last.lock().unwrap_or_else(PoisonError::into_inner)),
+        };
+        counts_from + timeout
+    }
+
+    pub(crate) fn may_move(&self) -> bool {
+        matches!(self, TimeLimit::WhileProgressing(_))
+    }
+
+    pub(crate) fn answered(&self) {
+        if let TimeLimit::WhileProgressing(last) = self {
+            *last.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Finds out whether a watch is current.
+//!
+//! A watch that hears nothing can't tell that from a watch whose keys don't change. Its subscriptions may fail, or they may be
+//! at a primary that was replaced and doesn't know it. The first is noticed anyway. The second takes a confirmed read at each
+//! node every second, so only watches whose programs ask for their status make those.
+
+use super::initial_values;
+use crate::keys::client::Client;
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+use types::PartitionId;
+
+/// A failover takes less, and is no absence.
+pub(super) const ABSENT_AFTER: Duration = Duration::from_secs(1);
+const CONFIRM_EVERY: Duration = Duration::from_secs(1);
+
+/// Since when a partition is away, and which.
+pub(super) type Absence = (Instant, PartitionId);
+
+/// The longest absence of each kind.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Absences {
+    pub(super) unsubscribed: Option<Absence>,
+    pub(super) unconfirmed: Option<Absence>,
+}
+
+impl Absences {
+    pub(super) fn longest(self) -> Option<Absence> {
+        self.unsubscribed.into_iter().chain(self.unconfirmed).min()
+    }
+}
+
+/// Reads the position of one partition at each primary, again and again. A node that is cut off is so with all its partitions.
+pub(super) async fn confirm(client: Client, partitions: Vec<PartitionId>, absences: watch::Sender<Absences>) {
+    let publish =
+        |absence| absences.send_if_modified(|all| std::mem::replace(&mut all.unconfirmed, absence) != absence);
+    for round in 0.. {
+        let (began, view) = (Instant::now(), client.view());
+        let in_turn = partitions.iter().cycle().skip(round % partitions.len()).take(partitions.len());
+        let by_primary: BTreeMap<_, _> = in_turn.map(|id| (view.primary(*id).map(|node| node.id), *id)).collect();
+        let mut open: Vec<PartitionId> = by_primary.into_values().collect();
+        let read = async |id| {
+            let _denied = initial_values::insist(|| initial_values::current_position(&client, id)).await;
+            id
+        };
+        let mut reads: FuturesUnordered<_> = open.iter().map(|id| Box::pin(read(*id))).collect();
+        let absent_at = began + client.leaders().ways().stretch(ABSENT_AFTER);
+        while let Some(first) = open.first() {
+            let confirmed = match timeout_at(absent_at, reads.next()).await {
+                Ok(confirmed) => confirmed,
+                Err(_) => {
+                    publish(Some((began, *first)));
+                    reads.next().await
+                }
+            };
+            open.retain(|id| Some(*id) != confirmed);
+        }
+        publish(None);
+        sleep(CONFIRM_EVERY).await;
+    }
+}
+
+/// The partitions whose subscriptions have failed.
+#[derive(Debug, Default)]
+pub(super) struct Failures(BTreeMap<PartitionId, Failure>);
+
+#[derive(Debug)]
+struct Failure {
+    first: Instant,
+    last: Instant,
+}
+
+impl Failures {
+    /// `heard_at` is the last sign of life from the partition's node.
+    pub(super) fn note(&mut self, partition: PartitionId, heard_at: Instant) {
+        let last = Instant::now();
+        self.0.entry(partition).or_insert(Failure { first: heard_at, last }).last = last;
+    }
+
+    /// A node confirms no subscription, but it refuses one at once. So one that has lasted for a while works.
+    pub(super) fn retain(&mut self, has_lasted: impl Fn(PartitionId) -> bool) {
+        self.0.retain(|partition, _| !has_lasted(*partition));
+    }
+
+    pub(super) fn longest(&self) -> Option<Absence> {
+        let lasting = self.0.iter().filter(|(_, failure)| failure.last - failure.first >= ABSENT_AFTER);
+        lasting.map(|(partition, failure)| (failure.first, *partition)).min()
+    }
+}
