@@ -24,6 +24,8 @@ pub(crate) struct ViewleaderAddresses {
     leader_hint: Option<String>,
     /// Addresses that accepted a connection and then did not answer, and when.
     silent: BTreeMap<String, Instant>,
+    /// Addresses that were silent since the node was last accepted.
+    slow: BTreeSet<String>,
     /// Known addresses at which a server of another cluster has answered.
     foreign: BTreeSet<String>,
     next: usize,
@@ -38,6 +40,7 @@ impl ViewleaderAddresses {
             known,
             leader_hint: None,
             silent: BTreeMap::new(),
+            slow: BTreeSet::new(),
             foreign: BTreeSet::new(),
             next: 0,
         }
@@ -99,6 +102,17 @@ impl ViewleaderAddresses {
 
     pub(super) fn note_silent(&mut self, address: &str) {
         self.silent.insert(address.to_owned(), Instant::now());
+        self.slow.insert(address.to_owned());
+    }
+
+    /// Whether more patience may help at this address. Not just because all addresses have failed: during an election they do
+    /// that at once, and the old leader's port may be open again long before it answers.
+    pub(super) fn needs_patience(&self, address: &str, failed_attempts: usize) -> bool {
+        failed_attempts > self.count() && self.slow.contains(address)
+    }
+
+    pub(super) fn note_accepted(&mut self) {
+        self.slow.clear();
     }
 
     /// Stops skipping the silent viewleaders that the node can now reach through a relay.
@@ -137,6 +151,17 @@ mod tests {
             addresses.set_leader("a:1");
             assert_eq!(addresses.next(), next);
         }
+    }
+
+    /// Guards against nodes that wait for seconds at a viewleader that is starting, while another one has been elected.
+    #[test]
+    fn only_an_address_that_was_silent_gets_more_patience() {
+        let mut addresses = ViewleaderAddresses::new(vec!["a:1".to_owned(), "b:1".to_owned()]);
+        addresses.note_silent("a:1");
+        assert_eq!(["a:1", "b:1"].map(|address| addresses.needs_patience(address, 10)), [true, false]);
+        assert!(!addresses.needs_patience("a:1", 2), "the other address has not been tried");
+        addresses.note_accepted();
+        assert!(!addresses.needs_patience("a:1", 10));
     }
 
     /// P62 (lasting knowledge). Guards against a node that ends because the addresses of replaced viewleaders were given away.

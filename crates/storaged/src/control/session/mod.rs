@@ -130,9 +130,11 @@ impl Session {
 
     /// Opens a session at one address, and runs it until it ends. Sets `failed_attempts` to 0 once the node is accepted.
     async fn hold(&mut self, address: &str, failed_attempts: &mut usize) -> Result<Infallible, SessionEnd> {
-        let patience = if *failed_attempts > self.viewleaders.count() { Patience::LONG } else { Patience::SHORT };
+        let needs_patience = self.viewleaders.needs_patience(address, *failed_attempts);
+        let patience = if needs_patience { Patience::LONG } else { Patience::SHORT };
         let (up, mut down) = self.register(address, patience).await?;
         *failed_attempts = 0;
+        self.viewleaders.note_accepted();
         self.inquiry.on_registered();
         tracing::info!(address, "a viewleader has accepted this node");
         node_metrics::show_session(true);

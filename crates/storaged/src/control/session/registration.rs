@@ -33,10 +33,11 @@ impl Session {
     ) -> Result<(mpsc::Sender<v1::NodeMessage>, Streaming<v1::LeaderMessage>), SessionEnd> {
         let endpoint = connection::endpoint(address)?;
         let connector = self.certificate.connector.following(self.routes.clone()).expecting_viewleader();
-        let channel = tokio::time::timeout(patience.connect, connector.connect(&endpoint))
-            .await
-            .map_err(|_| "no connection in time".to_owned())?
-            .map_err(|error| connection::root_cause(&error))?;
+        let Ok(connected) = tokio::time::timeout(patience.connect, connector.connect(&endpoint)).await else {
+            self.viewleaders.note_silent(address);
+            return Err(SessionEnd::Broken("no connection in time".to_owned()));
+        };
+        let channel = connected.map_err(|error| connection::root_cause(&error))?;
         let to_any_server = self.certificate.connector.following(self.routes.clone());
         self.choose_cluster(&to_any_server).await?;
         let asked = self.inquiry.ask(&to_any_server, self.identity, address, self.view.as_deref());

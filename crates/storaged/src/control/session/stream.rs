@@ -18,7 +18,7 @@ pub(super) struct Patience {
 impl Patience {
     pub(super) const SHORT: Patience =
         Patience { connect: Duration::from_millis(500), register: Duration::from_millis(700) };
-    /// For use once every address has failed.
+    /// For an address that was silent, once every address has failed.
     pub(super) const LONG: Patience = Patience { connect: Duration::MAX, register: Duration::from_secs(3) };
 }
 
