@@ -41,10 +41,10 @@ pub(crate) struct SetrFlags {
     /// Delete the key after this time, unless it is written again.
     #[arg(long, value_name = "TIME", value_parser = daemon::settings::duration)]
     ttl: Option<Duration>,
-    /// Delete the key when this lease ends, unless it is written again.
+    /// Delete the key shortly after this lease ends, unless it is written again.
     #[arg(long, value_name = "LEASE", value_parser = parsers::lease, conflicts_with = "ttl")]
     lease: Option<LeaseId>,
-    /// Fail if this lock was granted to another client since. The token comes from lock_get or DHT_LOCK_TOKEN.
+    /// Fail if the key's partition has seen a newer token of this lock. The token comes from lock_get or DHT_LOCK_TOKEN.
     #[arg(long, value_name = "LOCK:TOKEN", value_parser = parsers::fence)]
     fence: Option<Fence>,
     #[command(flatten)]
@@ -59,6 +59,9 @@ pub(crate) struct SetrFlags {
 pub(crate) struct GetrFlags {
     /// The key, 1 to 1024 bytes.
     key: OsString,
+    /// Read as the holder of this lock: from then on, the key's partition refuses writes with older tokens.
+    #[arg(long, value_name = "LOCK:TOKEN", value_parser = parsers::fence)]
+    fence: Option<Fence>,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
@@ -83,7 +86,7 @@ pub(crate) struct DelrFlags {
     /// Only if the key has this value.
     #[arg(long, value_name = "V", group = "condition")]
     if_value: Option<OsString>,
-    /// Fail if this lock was granted to another client since. The token comes from lock_get or DHT_LOCK_TOKEN.
+    /// Fail if the key's partition has seen a newer token of this lock. The token comes from lock_get or DHT_LOCK_TOKEN.
     #[arg(long, value_name = "LOCK:TOKEN", value_parser = parsers::fence)]
     fence: Option<Fence>,
     #[command(flatten)]
@@ -129,7 +132,7 @@ pub(crate) async fn setr(globals: &GlobalFlags, flags: SetrFlags) -> Result<Exit
 
 pub(crate) async fn getr(globals: &GlobalFlags, flags: GetrFlags) -> Result<Exit, Failure> {
     let key = bytes(flags.key);
-    let outcome = globals.connect(&flags.cluster).await?.get(key.clone()).await;
+    let outcome = globals.connect(&flags.cluster).await?.get_fenced(key.clone(), flags.fence).await;
     finish(
         globals.output,
         &key,

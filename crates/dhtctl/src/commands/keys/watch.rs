@@ -5,7 +5,7 @@ use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, Lines};
 use bytes::Bytes;
 use clap::Args;
-use client::{Client, Cursor, Watch, WatchEvent, WatchFrom, WatchTarget};
+use client::{Client, Cursor, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -86,9 +86,22 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: WatchFlags) -> Result<Exit
 
 async fn print(format: Format, watch: &mut Watch, limit: Option<u64>) -> Result<Exit, Failure> {
     let mut lines = Lines::new();
-    let mut printed = 0;
+    let (mut printed, mut is_away) = (0, false);
     while limit.is_none_or(|limit| printed < limit) {
-        let event = watch.next().await.map_err(to_failure)?;
+        let event = match watch.next_update().await.map_err(to_failure)? {
+            WatchUpdate::Event(event) => event,
+            WatchUpdate::Status(WatchStatus::Away { partition, .. }) if !is_away => {
+                is_away = true;
+                output::note(&format!("{partition} is away; its changes follow when it is back"));
+                continue;
+            }
+            WatchUpdate::Status(WatchStatus::Current) if is_away => {
+                is_away = false;
+                output::note("all partitions are back");
+                continue;
+            }
+            _ => continue,
+        };
         match &event {
             WatchEvent::Watching => output::note("watching"),
             WatchEvent::Restarted { partition } => {
