@@ -3,8 +3,9 @@
 use crate::call::{Call, lock};
 use crate::errors::{ConditionFailedError, InvalidError, exception};
 use crate::lease::Lease;
-use crate::streams::{Scan, Watch};
+use crate::scan::Scan;
 use crate::unforked::Unforked;
+use crate::watch::Watch;
 use bytes::Bytes;
 use client::{
     Client, Connector, Coordination, DeleteOutcome, Error, Found, Leaders, LockRequest, Options, PutOutcome,
@@ -189,17 +190,20 @@ impl Connection {
         }
     }
 
-    fn get(&self, key: Vec<u8>) -> PyResult<Call> {
-        self.start(async |cluster| cluster.client().await?.get(key).await.map(versioned).map_err(exception))
+    fn get(&self, key: Vec<u8>, fenced_by: FenceArgument) -> PyResult<Call> {
+        self.start(async |cluster| {
+            cluster.client().await?.get_fenced(key, fence(fenced_by)).await.map(versioned).map_err(exception)
+        })
     }
 
-    fn get_many(&self, keys: Vec<Vec<u8>>) -> PyResult<Call> {
+    fn get_many(&self, keys: Vec<Vec<u8>>, fenced_by: FenceArgument) -> PyResult<Call> {
         self.start(async |cluster| {
             if keys.is_empty() {
                 return Ok(Vec::new());
             }
             let keys = Vec::from_iter(keys.into_iter().map(Bytes::from));
-            let found = cluster.client().await?.read_together(&keys).await.map_err(exception)?;
+            let found =
+                cluster.client().await?.read_together_fenced(&keys, fence(fenced_by)).await.map_err(exception)?;
             Ok(Vec::from_iter(found.into_iter().map(versioned)))
         })
     }
@@ -240,6 +244,14 @@ impl Connection {
                 DeleteOutcome::ConditionFailed(version) => Err(condition_failed(version)),
             }
         })
+    }
+
+    fn count(&self, prefix: Vec<u8>) -> PyResult<Call> {
+        self.start(async |cluster| cluster.client().await?.count(prefix).await.map_err(exception))
+    }
+
+    fn delete_prefix(&self, prefix: Vec<u8>) -> PyResult<Call> {
+        self.start(async |cluster| Box::pin(cluster.client().await?.delete_prefix(prefix)).await.map_err(exception))
     }
 
     fn increment(&self, key: Vec<u8>, by: i64) -> PyResult<Call> {
@@ -288,9 +300,19 @@ impl Connection {
         self.start(async |cluster| Ok(Scan::new(cluster.client().await?.scan(options))))
     }
 
-    fn watch(&self, key: Vec<u8>, is_prefix: bool, after: Option<String>, initial: bool) -> PyResult<Call> {
+    fn watch(
+        &self,
+        key: Vec<u8>,
+        is_prefix: bool,
+        after: Option<String>,
+        initial: bool,
+        fail_after_ms: Option<u64>,
+    ) -> PyResult<Call> {
         let target = if is_prefix { WatchTarget::Prefix(key.into()) } else { WatchTarget::Key(key.into()) };
-        self.start(async move |cluster| Watch::open(cluster.client().await?, target, after.as_deref(), initial).await)
+        let fail_after = fail_after_ms.map(Duration::from_millis);
+        self.start(async move |cluster| {
+            Watch::open(cluster.client().await?, target, (after.as_deref(), initial), fail_after).await
+        })
     }
 
     fn lease(&self, ttl_ms: u64) -> PyResult<Call> {

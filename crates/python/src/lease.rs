@@ -3,14 +3,17 @@
 use crate::call::{Call, lock};
 use crate::errors::exception;
 use crate::unforked::Unforked;
-use client::{Coordination, HeldLock, LockRequest};
+use client::{Coordination, Error, HeldLock, LockRequest};
 use pyo3::prelude::*;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use types::LeaseId;
+use types::{ErrorCode, LeaseId};
+
+/// When to ask again, if the leader has no room for another observer.
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 
 /// Dropping it revokes the lease.
 struct Held {
@@ -61,8 +64,14 @@ impl Lease {
 async fn taken_away(coordination: &Coordination, held: Option<HeldLock>) -> Option<()> {
     let HeldLock { name, token, .. } = held?;
     let mut observer = coordination.observe(&name).await.ok()?;
-    while observer.next().await.ok()?.is_some_and(|holder| holder.token <= token) {}
-    Some(())
+    loop {
+        match observer.next().await {
+            Ok(Some(holder)) if holder.token <= token => {}
+            Ok(_) => return Some(()),
+            Err(Error::NotDone { code: ErrorCode::Overloaded, .. }) => tokio::time::sleep(NO_ROOM_PAUSE).await,
+            Err(_) => return None,
+        }
+    }
 }
 
 #[pymethods]

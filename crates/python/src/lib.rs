@@ -12,8 +12,9 @@ mod call;
 mod connection;
 mod errors;
 mod lease;
-mod streams;
+mod scan;
 mod unforked;
+mod watch;
 
 #[pyo3::pymodule]
 mod _native {
@@ -24,5 +25,7 @@ mod _native {
     #[pymodule_export]
     use crate::lease::Lease;
     #[pymodule_export]
-    use crate::streams::{Scan, Watch};
+    use crate::scan::Scan;
+    #[pymodule_export]
+    use crate::watch::Watch;
 }

@@ -62,3 +62,16 @@ def test_a_paused_holder_learns_of_its_loss(cluster, db, key):
         holder.send_signal(signal.SIGCONT)
         assert "LostError" in holder.communicate()[1]
     assert db.get(key) is None
+
+
+def test_only_a_fenced_read_keeps_the_former_holder_out(db, key):
+    with db.lock(key.decode()) as first:
+        late = first.fence
+    with db.lock(key.decode()) as second:
+        assert db.get(key) is None
+        db.put(key, "late", fence=late)
+        assert db.get(key, fence=second) == b"late"
+        with pytest.raises(ringleader.FencedError):
+            db.put(key, "too late", fence=late)
+        with pytest.raises(ringleader.FencedError):
+            db.get_many([key], fence=late)

@@ -106,3 +106,21 @@ def test_forked_workers_lose_nothing_while_servers_are_killed(tmp_path):
                 assert [int(event.value) for event in events if event.key == name] == list(range(1, done + 1))
                 assert int(db.get(name)) == done
         assert sum(map(int, db.get_many(ACCOUNTS))) == 800
+
+
+def test_greenlets_run_while_one_waits(cluster, key):
+    script = cluster.script(f"""
+        from gevent import monkey; monkey.patch_all()
+        import gevent, time
+        def request():
+            with db.lock({key.decode()!r}):
+                time.sleep(0.01)
+                db.incr({key!r})
+        with db.watch({key!r}) as watch:
+            requests = [gevent.spawn(request) for _ in range(5)]
+            print([int(next(watch).value) for _ in requests], watch.next(0.01))
+            gevent.joinall(requests, raise_error=True)
+            with gevent.Timeout(0.01, False):
+                next(watch)
+    """)
+    assert script.communicate(timeout=60) == ("[1, 2, 3, 4, 5] None\n", "")

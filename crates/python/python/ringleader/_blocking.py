@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
-from . import _native
 from ._errors import ConditionFailedError, Error
 from ._settings import BaseClient
 from ._shared import (
@@ -15,9 +14,11 @@ from ._shared import (
     BaseLock,
     BaseTransaction,
     BaseWatch,
+    Deadline,
     Renewed,
     as_fence,
     as_lifetime,
+    as_prefix_to_delete,
 )
 from ._values import (
     OMITTED,
@@ -34,20 +35,12 @@ from ._values import (
     as_keys,
     as_milliseconds,
 )
+from ._waiting import finish, wait
 
 if TYPE_CHECKING:
     from typing import Self
 
 T = TypeVar("T")
-
-
-def finish(call: _native.Call[T]) -> T:
-    try:
-        call.wait(None)
-    except BaseException:
-        call.cancel()
-        raise
-    return call.result()
 
 
 class Held(Renewed):
@@ -67,11 +60,11 @@ class Held(Renewed):
     def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """Waits until it is lost or released. Returns False if it is still held after `timeout`."""
         seconds = None if timeout is None else as_milliseconds(timeout, "timeout", may_be_zero=True) / 1000
-        return not self.is_held or self._lease().lost().wait(seconds)
+        return not self.is_held or wait(self._lease().lost(), seconds)
 
 
 class Lease(BaseLease, Held):
-    """Keys that are put with it are deleted when it ends."""
+    """Keys that are put with it are deleted shortly after it ends."""
 
 
 class Lock(BaseLock, Held):
@@ -82,9 +75,9 @@ class Watch(BaseWatch):
     """Each change once, and in order for each key. It begins with its `with` block, or else with the iteration."""
 
     def __enter__(self) -> "Self":
-        if self._open is None and not self._is_closed:
+        if self._must_open():
             connection = self._client._connection()
-            self._open = finish(connection.watch(*self._arguments)), connection
+            self._note_opened(finish(connection.watch(*self._arguments)), connection)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -100,13 +93,21 @@ class Watch(BaseWatch):
 
     def next(self, timeout: Seconds | None = None) -> Event | None:
         """The next event. None after `timeout`, or if the watch is closed."""
-        seconds = None if timeout is None else as_milliseconds(timeout, "timeout", may_be_zero=True) / 1000
-        if self.__enter__()._is_closed:
-            return None
-        polled = self._poll()
-        if isinstance(polled, Event):
-            return polled
-        return self._take(polled) if polled.wait(seconds) else None
+        return self._next(timeout, only_initial=False)
+
+    def initial_events(self) -> Iterator[Event]:
+        """The events until all initial values are reported, with the changes in between. Then the watch has a cursor."""
+        while event := self._next(None, only_initial=True):
+            yield event
+
+    def _next(self, timeout: Seconds | None, *, only_initial: bool) -> Event | None:
+        self.__enter__()
+        deadline = Deadline(timeout)
+        while (polled := self._poll(only_initial=only_initial)) is not None and not isinstance(polled, Event):
+            if not wait(polled, deadline.seconds_left()):
+                return None
+            polled.result()
+        return polled
 
 
 class Transaction(BaseTransaction):
@@ -118,7 +119,7 @@ class Transaction(BaseTransaction):
     def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
         wanted = as_keys(keys)
         if unread := self._unread(wanted):
-            self._note(unread, finish(self._connection.get_many(unread)))
+            self._note(unread, finish(self._connection.get_many(unread, None)))
         return [self._value(key) for key in wanted]
 
 
@@ -135,20 +136,20 @@ class Client(BaseClient):
         """Ends its connections and watches, and the renewals of its leases. A later call connects again."""
         self._close()
 
-    def get(self, key: Data) -> bytes | None:
-        """The value, or None if the key doesn't exist."""
-        found = finish(self._connection().get(as_bytes(key)))
+    def get(self, key: Data, *, fence: Lock | Fence | None = None) -> bytes | None:
+        """The value, or None if the key doesn't exist. With `fence`, no earlier holder's fenced write can follow it."""
+        found = finish(self._connection().get(as_bytes(key), as_fence(fence)))
         return found[0] if found else None
 
-    def get_item(self, key: Data) -> Item | None:
+    def get_item(self, key: Data, *, fence: Lock | Fence | None = None) -> Item | None:
         """As `get`, with the version."""
         key = as_bytes(key)
-        found = finish(self._connection().get(key))
+        found = finish(self._connection().get(key, as_fence(fence)))
         return Item(key, *found) if found else None
 
-    def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
+    def get_many(self, keys: Iterable[Data], *, fence: Lock | Fence | None = None) -> list[bytes | None]:
         """The values at one instant."""
-        return [found[0] if found else None for found in finish(self._connection().get_many(as_keys(keys)))]
+        return [found[0] if found else None for found in finish(self._connection().get_many(as_keys(keys), as_fence(fence)))]
 
     def put(
         self,
@@ -195,6 +196,14 @@ class Client(BaseClient):
         """Returns whether the key existed. Raises ConditionFailedError if an `if_…` doesn't hold."""
         return finish(self._connection().delete(as_bytes(key), as_condition(None, if_value, if_version), as_fence(fence)))
 
+    def delete_prefix(self, prefix: Data) -> int:
+        """Deletes the keys with a prefix one by one, and returns their number. Keys that are written meanwhile may stay."""
+        return finish(self._connection().delete_prefix(as_prefix_to_delete(prefix)))
+
+    def count(self, prefix: Data = b"") -> int:
+        """How many keys have this prefix. It shows no single instant."""
+        return finish(self._connection().count(as_bytes(prefix)))
+
     def incr(self, key: Data, by: int = 1) -> int:
         """Adds to a decimal integer, and returns the sum. A missing key counts as 0."""
         return finish(self._connection().increment(as_bytes(key), as_integer(by, "by", -(2**63))))
@@ -232,9 +241,20 @@ class Client(BaseClient):
         while batch := finish(scan.next_batch()):
             yield from map(Item._make, batch)
 
-    def watch(self, key: Data | None = None, *, prefix: Data | None = None, after: str | None = None, initial: bool = False) -> Watch:
-        """The changes from now on, or `after` a cursor. With `initial`, the current values come first."""
-        return Watch(self, key, prefix, after, initial=initial)
+    def watch(
+        self,
+        key: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        after: str | None = None,
+        initial: bool = False,
+        fail_after: Seconds | None = None,
+    ) -> Watch:
+        """The changes from now on, or `after` a cursor. With `initial`, the current values come first.
+
+        It waits for a partition that is away, or raises UnavailableError after `fail_after`.
+        """
+        return Watch(self, key, prefix, after, initial=initial, fail_after=fail_after)
 
     def lease(self, ttl: Seconds = 10) -> Lease:
         """It is renewed during its `with` block. If this process dies, it ends after `ttl`."""

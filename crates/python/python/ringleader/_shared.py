@@ -99,51 +99,80 @@ def as_lifetime(ttl: Seconds | None, lease: BaseLease | None) -> Lifetime:
     return None, lease.id
 
 
+def as_prefix_to_delete(prefix: Data) -> bytes:
+    if not (prefix := as_bytes(prefix)):
+        raise InvalidError("the prefix is empty, and so stands for all keys; use `dhtctl delr --all` if you mean that")
+    return prefix
+
+
 class BaseWatch:
-    def __init__(self, client: BaseClient, key: Data | None, prefix: Data | None, after: str | None, *, initial: bool) -> None:
+    def __init__(
+        self, client: BaseClient, key: Data | None, prefix: Data | None, after: str | None, *, initial: bool, fail_after: Seconds | None = None
+    ) -> None:
         target = prefix if key is None else key
         if target is None or (key is not None and prefix is not None):
             raise InvalidError("give either a key or a prefix")
         if after is not None and initial:
             raise InvalidError("give after or initial, not both")
-        self._client, self._arguments = client, (as_bytes(target), key is None, after, initial)
-        self._open: tuple[_native.Watch, _native.Connection] | None = None
+        fail_after_ms = None if fail_after is None else as_milliseconds(fail_after, "fail_after")
+        self._client, self._arguments = client, (as_bytes(target), key is None, after, initial, fail_after_ms)
+        # Of threads or tasks that open it together, the first counts. A lock could be inherited while it is held.
+        self._opened: list[tuple[_native.Watch, _native.Connection]] = []
         self._is_closed = False
-        # A wait that is interrupted goes on here, so that its event isn't lost.
-        self._pending: _native.Call[tuple[bytes, bytes | None, int, bool]] | None = None
         # Before it is open, and after its end.
         self._cursor = after
 
-    def _poll(self) -> Event | _native.Call[tuple[bytes, bytes | None, int, bool]]:
-        assert self._open is not None
-        if self._pending is None:
-            watch = self._open[0]
-            if arrived := watch.poll():
-                return Event(*arrived)
-            self._pending = watch.next()
-        return self._pending
+    def _must_open(self) -> bool:
+        return not self._opened and not self._is_closed
 
-    def _take(self, pending: _native.Call[tuple[bytes, bytes | None, int, bool]]) -> Event | None:
-        """None if it was closed meanwhile."""
-        if self._is_closed:
+    def _note_opened(self, watch: _native.Watch, connection: _native.Connection) -> None:
+        self._opened.append((watch, connection))
+        del self._opened[0 if self._is_closed else 1 :]
+
+    def _watch(self) -> _native.Watch | None:
+        return next((watch for watch, _ in self._opened[:1]), None)
+
+    def _poll(self, *, only_initial: bool) -> Event | _native.Call[bool] | None:
+        """An event, or what to wait for. None if no more will come."""
+        watch = self._watch()
+        if watch is None or self._is_closed or (only_initial and not watch.is_loading()):
             return None
-        self._pending = None
-        return Event(*pending.result())
+        if arrived := watch.poll():
+            return Event(*arrived)
+        return None if only_initial and not watch.is_loading() else watch.ready()
 
     @property
     def cursor(self) -> str | None:
         """The place after the last event. None before the watch is open, and while it still reports the initial values."""
-        return self._cursor if self._open is None else self._open[0].cursor(self._pending is not None)
+        watch = self._watch()
+        return self._cursor if watch is None else watch.cursor()
+
+    @property
+    def is_current(self) -> bool:
+        """Whether it has reported its initial values, and hears from all its partitions."""
+        watch = self._watch()
+        return watch is not None and watch.is_current()
 
     def close(self) -> None:
         """Ends the iteration, also in another thread or task."""
         try:
             self._cursor = self.cursor
-        except (Error, RuntimeError):
+        except Error:
             self._cursor = None
-        self._is_closed, self._open = True, None
-        if self._pending:
-            self._pending.cancel()
+        self._is_closed = True
+        if watch := self._watch():
+            watch.close()
+        self._opened.clear()
+
+
+class Deadline:
+    """The end of a wait that may take several steps."""
+
+    def __init__(self, timeout: Seconds | None) -> None:
+        self._end = None if timeout is None else time.monotonic() + as_milliseconds(timeout, "timeout", may_be_zero=True) / 1000
+
+    def seconds_left(self) -> float | None:
+        return None if self._end is None else max(self._end - time.monotonic(), 0)
 
 
 def add(value: bytes | None, by: int) -> bytes:

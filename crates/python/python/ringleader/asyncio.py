@@ -14,9 +14,11 @@ from ._shared import (
     BaseLock,
     BaseTransaction,
     BaseWatch,
+    Deadline,
     Renewed,
     as_fence,
     as_lifetime,
+    as_prefix_to_delete,
 )
 from ._values import (
     OMITTED,
@@ -62,7 +64,7 @@ class Held(Renewed):
 
 
 class Lease(BaseLease, Held):
-    """Keys that are put with it are deleted when it ends."""
+    """Keys that are put with it are deleted shortly after it ends."""
 
 
 class Lock(BaseLock, Held):
@@ -73,9 +75,9 @@ class Watch(BaseWatch):
     """Each change once, and in order for each key. It begins with its `with` block, or else with the iteration."""
 
     async def __aenter__(self) -> "Self":
-        if self._open is None and not self._is_closed:
+        if self._must_open():
             connection = self._client._connection()
-            self._open = await finish(connection.watch(*self._arguments)), connection
+            self._note_opened(await finish(connection.watch(*self._arguments)), connection)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -90,13 +92,20 @@ class Watch(BaseWatch):
         raise StopAsyncIteration
 
     async def next(self, timeout: Seconds | None = None) -> Event | None:
-        seconds = None if timeout is None else as_milliseconds(timeout, "timeout", may_be_zero=True) / 1000
-        if (await self.__aenter__())._is_closed:
-            return None
-        polled = self._poll()
-        if isinstance(polled, Event):
-            return polled
-        return self._take(polled) if await wait(polled, seconds) else None
+        return await self._next(timeout, only_initial=False)
+
+    async def initial_events(self) -> AsyncIterator[Event]:
+        while event := await self._next(None, only_initial=True):
+            yield event
+
+    async def _next(self, timeout: Seconds | None, *, only_initial: bool) -> Event | None:
+        await self.__aenter__()
+        deadline = Deadline(timeout)
+        while (polled := self._poll(only_initial=only_initial)) is not None and not isinstance(polled, Event):
+            if not await wait(polled, deadline.seconds_left()):
+                return None
+            polled.result()
+        return polled
 
 
 class Transaction(BaseTransaction):
@@ -108,7 +117,7 @@ class Transaction(BaseTransaction):
     async def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
         wanted = as_keys(keys)
         if unread := self._unread(wanted):
-            self._note(unread, await finish(self._connection.get_many(unread)))
+            self._note(unread, await finish(self._connection.get_many(unread, None)))
         return [self._value(key) for key in wanted]
 
 
@@ -124,17 +133,17 @@ class Client(BaseClient):
     async def close(self) -> None:
         self._close()
 
-    async def get(self, key: Data) -> bytes | None:
-        found = await finish(self._connection().get(as_bytes(key)))
+    async def get(self, key: Data, *, fence: Lock | Fence | None = None) -> bytes | None:
+        found = await finish(self._connection().get(as_bytes(key), as_fence(fence)))
         return found[0] if found else None
 
-    async def get_item(self, key: Data) -> Item | None:
+    async def get_item(self, key: Data, *, fence: Lock | Fence | None = None) -> Item | None:
         key = as_bytes(key)
-        found = await finish(self._connection().get(key))
+        found = await finish(self._connection().get(key, as_fence(fence)))
         return Item(key, *found) if found else None
 
-    async def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
-        return [found[0] if found else None for found in await finish(self._connection().get_many(as_keys(keys)))]
+    async def get_many(self, keys: Iterable[Data], *, fence: Lock | Fence | None = None) -> list[bytes | None]:
+        return [found[0] if found else None for found in await finish(self._connection().get_many(as_keys(keys), as_fence(fence)))]
 
     async def put(
         self,
@@ -178,6 +187,12 @@ class Client(BaseClient):
     ) -> bool:
         return await finish(self._connection().delete(as_bytes(key), as_condition(None, if_value, if_version), as_fence(fence)))
 
+    async def delete_prefix(self, prefix: Data) -> int:
+        return await finish(self._connection().delete_prefix(as_prefix_to_delete(prefix)))
+
+    async def count(self, prefix: Data = b"") -> int:
+        return await finish(self._connection().count(as_bytes(prefix)))
+
     async def incr(self, key: Data, by: int = 1) -> int:
         return await finish(self._connection().increment(as_bytes(key), as_integer(by, "by", -(2**63))))
 
@@ -208,8 +223,16 @@ class Client(BaseClient):
             for item in batch:
                 yield Item(*item)
 
-    def watch(self, key: Data | None = None, *, prefix: Data | None = None, after: str | None = None, initial: bool = False) -> Watch:
-        return Watch(self, key, prefix, after, initial=initial)
+    def watch(
+        self,
+        key: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        after: str | None = None,
+        initial: bool = False,
+        fail_after: Seconds | None = None,
+    ) -> Watch:
+        return Watch(self, key, prefix, after, initial=initial, fail_after=fail_after)
 
     def lease(self, ttl: Seconds = 10) -> Lease:
         return Lease(self, ttl, "the lease")

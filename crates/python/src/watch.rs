@@ -1,0 +1,225 @@
+//! A watch. Any number of threads and tasks may read it: each event goes to one of them.
+//!
+//! Waiting and taking are separate steps, so a wait that is interrupted loses no event.
+
+use crate::call::{Call, lock};
+use crate::errors::{CompactedError, InvalidError, exception};
+use crate::unforked::Unforked;
+use client::{Client, Cursor, WatchEvent, WatchFrom, WatchStatus, WatchTarget};
+use futures::FutureExt;
+use pyo3::prelude::*;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use types::{PartitionId, Seq};
+
+/// A cursor also moves without events. An old one could be compacted although nothing was missed.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// A key, its value, its version, and whether it has expired.
+type Event = (Vec<u8>, Option<Vec<u8>>, u64, bool);
+/// `None` if the watch has loaded, and has no event that would tell.
+type Arrival = PyResult<Option<Event>>;
+
+struct Reader {
+    watch: client::Watch,
+    is_loading: bool,
+    /// While it loads, one event is held back. So the program has its cursor together with the last one.
+    held: Option<Event>,
+}
+
+impl Reader {
+    /// Safe to cancel.
+    async fn next(&mut self) -> Arrival {
+        loop {
+            if self.is_loading && !self.watch.is_loading() {
+                self.is_loading = false;
+                return Ok(self.held.take());
+            }
+            let event = match self.watch.next().await {
+                Ok(WatchEvent::Watching) => continue,
+                Ok(WatchEvent::Present { key, value, version, .. }) => {
+                    (key.into(), Some(value.into()), version.0, false)
+                }
+                Ok(WatchEvent::Changed { key, value, version, expired, .. }) => {
+                    (key.into(), value.map(Vec::from), version.0, expired)
+                }
+                Ok(WatchEvent::Restarted { .. }) => {
+                    let why = "the watch has fallen too far behind; start again from the current values";
+                    return Err(CompactedError::new_err(why));
+                }
+                // The next call gets the error again.
+                Err(error) => return self.held.take().map(Some).ok_or_else(|| exception(error)),
+            };
+            match if self.is_loading { self.held.replace(event) } else { Some(event) } {
+                None => {}
+                event => return Ok(event),
+            }
+        }
+    }
+
+    fn cursor(&self) -> Option<Cursor> {
+        (!self.is_loading).then(|| self.watch.cursor().clone())
+    }
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` while a task waits with it, and after the end.
+    reader: Option<Reader>,
+    /// What that task has got, until a caller takes it.
+    arrived: Option<Arrival>,
+    /// The cursor from before that, and the status.
+    cursor: Option<Cursor>,
+    is_current: bool,
+    /// Finding out the status costs requests, so it begins when the program first asks.
+    wants_status: bool,
+    task: JoinSet<()>,
+    is_closed: bool,
+}
+
+impl State {
+    /// The reader, if the program has all that it has read.
+    fn idle_reader(&mut self) -> Option<&mut Reader> {
+        self.reader.as_mut().filter(|_| self.arrived.is_none())
+    }
+
+    fn look_at(&mut self, reader: &mut Reader) {
+        self.cursor = reader.cursor();
+        self.is_current = !reader.is_loading && (!self.wants_status || reader.watch.status() == WatchStatus::Current);
+    }
+}
+
+struct Watching {
+    state: Arc<Mutex<State>>,
+    /// Signals that something has arrived, or that the watch is closed.
+    news: watch::Sender<()>,
+    runtime: Handle,
+}
+
+impl Watching {
+    fn close(&self) {
+        let mut state = lock(&self.state);
+        (state.reader, state.arrived, state.is_current, state.is_closed) = (None, None, false, true);
+        state.task.abort_all();
+        self.news.send_replace(());
+    }
+}
+
+impl Drop for Watching {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+#[pyclass(frozen, module = "ringleader._native")]
+pub(crate) struct Watch(Unforked<Watching>);
+
+/// `PARTITION:POSITION`, separated by commas.
+fn parse_cursor(text: &str) -> Option<Cursor> {
+    let position = |part: &str| {
+        let (partition, position) = part.split_once(':')?;
+        Some((PartitionId(partition.parse().ok()?), Seq(position.parse().ok()?)))
+    };
+    Some(Cursor { positions: text.split(',').map(position).collect::<Option<_>>()? })
+}
+
+impl Watch {
+    pub(crate) async fn open(
+        client: &Client,
+        target: WatchTarget,
+        (after, initial): (Option<&str>, bool),
+        fail_after: Option<Duration>,
+    ) -> PyResult<Watch> {
+        let partitions = match &target {
+            WatchTarget::Key(key) => vec![client.view().partition_of(key)],
+            WatchTarget::Prefix(_) => client.view().partition_count.ids().collect(),
+        };
+        let from = match after {
+            // The library would watch a partition that the cursor lacks from now on, and so skip changes.
+            Some(text) => match parse_cursor(text).filter(|cursor| cursor.positions.keys().eq(&partitions)) {
+                Some(cursor) => WatchFrom::After(cursor),
+                None => return Err(InvalidError::new_err("after: this is no cursor of a watch of these keys")),
+            },
+            None if initial => WatchFrom::Current,
+            None => WatchFrom::Now,
+        };
+        let is_from_now = from == WatchFrom::Now;
+        let mut watch = client.watch(target, from).map_err(exception)?;
+        // Changes up to here precede the call's end, so the caller doesn't expect them.
+        while is_from_now && watch.next().await.map_err(exception)? != WatchEvent::Watching {}
+        if let Some(limit) = fail_after {
+            watch = watch.fail_if_away_for(limit);
+        }
+        let reader = Some(Reader { is_loading: watch.is_loading(), watch, held: None });
+        let state = Arc::new(Mutex::new(State { reader, ..State::default() }));
+        Ok(Watch(Unforked::new(Watching { state, news: watch::Sender::default(), runtime: Handle::current() })))
+    }
+}
+
+async fn wait_with(mut reader: Reader, state: Arc<Mutex<State>>, news: watch::Sender<()>) {
+    let arrived = loop {
+        match timeout(LOOK_EVERY, reader.next()).await {
+            Ok(arrived) => break arrived,
+            Err(_) => lock(&state).look_at(&mut reader),
+        }
+    };
+    let mut state = lock(&state);
+    if !state.is_closed {
+        (state.reader, state.arrived) = (Some(reader), Some(arrived));
+    }
+    news.send_replace(());
+}
+
+#[pymethods]
+impl Watch {
+    /// An event that has arrived.
+    fn poll(&self) -> Arrival {
+        let Watching { state, runtime, .. } = self.0.get()?;
+        let (mut state, _entered) = (lock(state), runtime.enter());
+        state.arrived.take().or_else(|| state.reader.as_mut()?.next().now_or_never()).unwrap_or(Ok(None))
+    }
+
+    /// The call ends when there may be an event, or the watch has loaded or is closed.
+    fn ready(&self) -> PyResult<Call> {
+        let Watching { state: shared, news, runtime } = self.0.get()?;
+        let (mut state, mut changes) = (lock(shared), news.subscribe());
+        if state.arrived.is_some() || state.is_closed {
+            changes.mark_changed();
+        } else if let Some(mut reader) = state.reader.take() {
+            state.look_at(&mut reader);
+            state.task = JoinSet::new();
+            state.task.spawn_on(wait_with(reader, shared.clone(), news.clone()), runtime);
+        }
+        Ok(Call::start(runtime, async move { Ok(changes.changed().await.is_ok()) }))
+    }
+
+    /// Whether initial values are left.
+    fn is_loading(&self) -> PyResult<bool> {
+        let mut state = lock(&self.0.get()?.state);
+        Ok(state.idle_reader().map(|reader| reader.is_loading).unwrap_or(state.cursor.is_none()))
+    }
+
+    fn is_current(&self) -> PyResult<bool> {
+        let mut state = lock(&self.0.get()?.state);
+        state.wants_status = true;
+        let is_current = |reader: &mut Reader| !reader.is_loading && reader.watch.status() == WatchStatus::Current;
+        Ok(state.reader.as_mut().map(is_current).unwrap_or(state.is_current))
+    }
+
+    /// `None` while initial values are left.
+    fn cursor(&self) -> PyResult<Option<String>> {
+        let mut state = lock(&self.0.get()?.state);
+        let cursor = state.idle_reader().map(|reader| reader.cursor()).unwrap_or_else(|| state.cursor.clone());
+        let part = |(partition, position): (&PartitionId, &Seq)| format!("{}:{}", partition.0, position.0);
+        Ok(cursor.map(|cursor| Vec::from_iter(cursor.positions.iter().map(part)).join(",")))
+    }
+
+    /// Ends all waits.
+    fn close(&self) {
+        self.0.get().into_iter().for_each(Watching::close);
+    }
+}
