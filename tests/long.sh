@@ -44,6 +44,9 @@ for suite in "${suites[@]}"; do
         service-sim) # the backup, restore and the etcd fronts on simulated time, with 800 and 500 seeds
             run cargo run --release -p service-sim -- backup --seeds 0..800
             run cargo run --release -p service-sim -- fronts --seeds 0..500 ;;
+        clients) # the client library on a simulated network, with 300 seeds, and with 10,000 locks
+            run cargo run --release -p client-sim -- --seeds 0..300
+            run cargo run --release -p client-sim -- --story throng --seeds 0..4 ;;
         model) # all states of the small and the large worlds
             run cargo run --release -p model -- --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network, with 10 more seeds than the gate

@@ -50,6 +50,7 @@ KINDS = {
     "availability": Kind("--scenario availability --seeds {seeds} --minutes {minutes}", "sim"),
     "backup": Kind("backup --seeds {seeds} --minutes {minutes}", "service-sim"),
     "fronts": Kind("fronts --seeds {seeds} --minutes {minutes}", "service-sim"),
+    "clients": Kind("--seeds {seeds} --minutes {minutes}", "client-sim"),
     "model": Kind("--walk {seed} --search-seconds {seconds}", "model"),
     "viewleaders": Kind(f"env SIMULATED_SEEDS={{few_seeds}} {VIEWLEADERS} simulated_network::faults -- --ignored", build=f"{VIEWLEADERS} --no-run"),
     "chaos": Kind(CHAOS, "chaos"),

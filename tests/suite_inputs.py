@@ -13,6 +13,7 @@ INPUTS = {
     "sim": "tests/sim",
     "availability": "tests/sim",
     "service-sim": "tests/service-sim",
+    "clients": "tests/client-sim",
     "model": "tests/model",
     "viewleaders": "crates/viewleader",
     "check": "tests/check",

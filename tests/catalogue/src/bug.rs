@@ -60,6 +60,8 @@ pub enum Catcher {
     Seeds { scenario: Option<String> },
     /// `seeds of backup`, `seeds of fronts`: the simulator of services.
     ServiceSeeds { subject: String },
+    /// `seeds of clients`: the simulator of the client library.
+    ClientSeeds,
     /// `world NAME`: the model checker.
     World { name: String },
     /// `test PACKAGE TARGET FILTER`: a package's own tests. `TARGET` is `lib` for unit tests.
@@ -74,6 +76,7 @@ impl FromStr for Catcher {
         Ok(match words[..] {
             ["seeds"] => Catcher::Seeds { scenario: None },
             ["seeds", "of", subject @ ("backup" | "fronts")] => Catcher::ServiceSeeds { subject: subject.into() },
+            ["seeds", "of", "clients"] => Catcher::ClientSeeds,
             ["seeds", "of", scenario] => Catcher::Seeds { scenario: Some(scenario.into()) },
             ["world", name] => Catcher::World { name: name.into() },
             ["test", package, target] => {
@@ -104,6 +107,7 @@ impl fmt::Display for Catcher {
             Catcher::Seeds { scenario: None } => write!(f, "seeds"),
             Catcher::Seeds { scenario: Some(scenario) } => write!(f, "seeds of {scenario}"),
             Catcher::ServiceSeeds { subject } => write!(f, "seeds of {subject}"),
+            Catcher::ClientSeeds => write!(f, "seeds of clients"),
             Catcher::World { name } => write!(f, "world {name}"),
             Catcher::Test { package, target, filter } => write!(f, "test {package} {target} {filter}").map(|()| ()),
         }

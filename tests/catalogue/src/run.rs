@@ -75,6 +75,7 @@ impl Programs {
             match catcher {
                 Catcher::Seeds { .. } => binaries.insert("sim"),
                 Catcher::ServiceSeeds { .. } => binaries.insert("service-sim"),
+                Catcher::ClientSeeds => binaries.insert("client-sim"),
                 Catcher::World { .. } => binaries.insert("model"),
                 Catcher::Test { package, .. } => packages.insert(package.as_str()),
             };
@@ -146,6 +147,11 @@ impl Programs {
                 command.arg(subject).args(seeds);
                 command
             }
+            Catcher::ClientSeeds => {
+                let mut command = binary("client-sim")?;
+                command.args(seeds);
+                command
+            }
             Catcher::World { name } => {
                 let mut command = binary("model")?;
                 command.args(["--world", name, "--threads", "1", "--expect-violation"]);
@@ -209,7 +215,7 @@ fn run_within(mut command: Command, limit: Duration) -> Result<Option<(ExitStatu
 /// What a failed test says about the bug; `None` if it failed for another reason.
 fn find_reason(catcher: &Catcher, output: &str) -> Option<Caught> {
     match catcher {
-        Catcher::Seeds { .. } | Catcher::ServiceSeeds { .. } => {
+        Catcher::Seeds { .. } | Catcher::ServiceSeeds { .. } | Catcher::ClientSeeds => {
             let line = output.lines().find(|line| line.starts_with("seed "))?;
             let seed = line.split_whitespace().nth(1)?.parse().ok()?;
             let broken = line.split(" violated ").nth(1).and_then(|what| what.split(':').next());

@@ -22,6 +22,7 @@ fn every_catcher_exists() {
                 Catcher::Seeds { scenario } => ("sim", scenario.clone().unwrap_or_default()),
                 Catcher::ServiceSeeds { subject } => ("service-sim", subject.clone()),
                 Catcher::World { name } => ("model", name.clone()),
+                Catcher::ClientSeeds => continue,
                 Catcher::Test { package, filter, .. } => (package.as_str(), filter.clone()),
             };
             let source = sources.entry(package.to_owned()).or_insert_with(|| source_of(package));

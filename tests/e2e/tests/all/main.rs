@@ -28,6 +28,7 @@ mod memory_budget;
 mod node_changes;
 mod operator_commands;
 mod orchestrators;
+mod port_forward;
 mod preferred_primary;
 mod refusals;
 mod releases;
