@@ -71,13 +71,22 @@ pub(super) struct Failures(BTreeMap<PartitionId, Failure>);
 struct Failure {
     first: Instant,
     last: Instant,
+    /// The partition is away, however short this failure is.
+    is_behind: bool,
 }
 
 impl Failures {
     /// `heard_at` is the last sign of life from the partition's node.
     pub(super) fn note(&mut self, partition: PartitionId, heard_at: Instant) {
         let last = Instant::now();
-        self.0.entry(partition).or_insert(Failure { first: heard_at, last }).last = last;
+        self.0.entry(partition).or_insert(Failure { first: heard_at, last, is_behind: false }).last = last;
+    }
+
+    /// The partition moves while reads are not confirmed. Its old primary may have been replaced long ago, and a read at the new
+    /// one succeeds before the subscription there has caught up.
+    pub(super) fn note_behind(&mut self, partition: PartitionId) {
+        let now = Instant::now();
+        self.0.entry(partition).or_insert(Failure { first: now, last: now, is_behind: true }).is_behind = true;
     }
 
     /// A node confirms no subscription, but it refuses one at once. So one that has lasted for a while works.
@@ -86,7 +95,7 @@ impl Failures {
     }
 
     pub(super) fn longest(&self) -> Option<Absence> {
-        let lasting = self.0.iter().filter(|(_, failure)| failure.last - failure.first >= ABSENT_AFTER);
+        let lasting = self.0.iter().filter(|(_, it)| it.is_behind || it.last - it.first >= ABSENT_AFTER);
         lasting.map(|(partition, failure)| (failure.first, *partition)).min()
     }
 }

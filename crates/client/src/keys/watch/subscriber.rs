@@ -160,6 +160,9 @@ impl Subscriber {
             if view.epoch > self.view.epoch {
                 self.follow_view(&view);
             }
+            if self.absences.borrow().unconfirmed.is_some() {
+                self.unsubscribed.keys().for_each(|id| self.failures.note_behind(*id));
+            }
             self.subscribe_due(&view);
             let absence = self.failures.longest();
             self.absences.send_if_modified(|all| std::mem::replace(&mut all.unsubscribed, absence) != absence);
