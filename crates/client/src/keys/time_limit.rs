@@ -41,3 +41,20 @@ impl TimeLimit {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a scan that fails because one page waits behind the others, and against other calls that never end.
+    #[tokio::test(start_paused = true)]
+    async fn only_the_pages_of_a_scan_prolong_each_other() {
+        let (began, timeout) = (Instant::now(), Duration::from_secs(10));
+        let limits = [TimeLimit::EachRequest, TimeLimit::Since(began), TimeLimit::while_progressing()];
+        tokio::time::advance(Duration::from_secs(4)).await;
+        let second_began = Instant::now();
+        tokio::time::advance(Duration::from_secs(5)).await;
+        limits.clone().iter().for_each(TimeLimit::answered);
+        assert_eq!(limits.map(|limit| (limit.deadline(second_began, timeout) - began).as_secs()), [14, 10, 19]);
+    }
+}

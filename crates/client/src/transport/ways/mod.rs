@@ -76,7 +76,8 @@ impl Ways {
 
     /// What a limit has to be for this client, if it is enough beside the servers.
     pub(crate) fn stretch(&self, limit: Duration) -> Duration {
-        limit + ROUND_TRIPS * self.table.borrow().round_trip
+        // Whole milliseconds, because errors name their limits.
+        limit + Duration::from_millis((ROUND_TRIPS * self.table.borrow().round_trip).as_millis() as u64)
     }
 
     /// Whether a server was silent when this client connected. It may only be far away.
