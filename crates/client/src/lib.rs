@@ -1,4 +1,4 @@
-//! The client library: reads, writes, transactions, scans, watches, leases and locks.
+//! The client library: reads, writes, transactions, lists, scans, watches, leases and locks.
 //!
 //! A [`Client`] caches the view that the viewleaders publish. It hashes each key to a partition and sends the request
 //! on its one stream to that partition's primary. Requests that wait for the same node leave as one batch, and answers
@@ -14,7 +14,7 @@
 //!
 //! | folder | its job |
 //! | --- | --- |
-//! | `keys` | reads, writes, transactions, scans and watches |
+//! | `keys` | reads, writes, transactions, lists, scans and watches |
 //! | `coordination` | leases, locks and elections, which the viewleaders manage: see [`Coordination`] |
 //! | `admin` | status, operators' orders, certificates and backups. No other folder uses it |
 //! | `transport` | the connections and the cached view. It uses no other folder |
@@ -55,6 +55,8 @@ pub use coordination::{Coordination, HeldLock, Lease, LeaseStatus, LockObserver,
 pub use deprecated::{Claimed, Item, LockGuard, Observed, Sent, WatchViews, WatchWhat};
 pub use error::{Error, Unanswered, UnansweredCause};
 pub use keys::client::{Client, Options};
+pub use keys::functions::{Attempts, Tx};
+pub use keys::list::{ListOptions, Listing};
 pub use keys::outcome::{DeleteOutcome, Found, PutOutcome, Route, Transacted, Written};
 pub use keys::scan::{Scan, ScanItem, ScanOptions};
 pub use keys::scratch::Scratch;

@@ -20,6 +20,9 @@ pub static UPLOADS: SharedMemory = SharedMemory::new(64 << 20);
 /// For messages that wait for peers.
 pub static PEERS: SharedMemory = SharedMemory::new(64 << 20);
 
+/// For watches themselves. It is no part of the traffic: the replicas make room for what it uses.
+pub static WATCHES: SharedMemory = SharedMemory::new(32 << 20);
+
 /// Each with the part that it gets. Two may count up to the whole: a call reserves room for the largest possible answer, and
 /// entries that wait for peers are mostly in the log, too.
 static PARTS: [(&SharedMemory, usize); 5] = [(&REQUESTS, 4), (&STREAMS, 4), (&UPLOADS, 4), (&CALLS, 1), (&PEERS, 1)];
@@ -27,11 +30,12 @@ static PARTS: [(&SharedMemory, usize); 5] = [(&REQUESTS, 4), (&STREAMS, 4), (&UP
 /// Divides the node's memory for traffic.
 pub fn divide(bytes: usize) {
     PARTS.iter().for_each(|(memory, part)| memory.bytes_max.store(bytes / part, Ordering::Relaxed));
+    WATCHES.bytes_max.store(bytes / 2, Ordering::Relaxed);
 }
 
 /// How many bytes are in use.
 pub fn used() -> usize {
-    PARTS.iter().map(|(memory, _)| memory.used.load(Ordering::Relaxed)).sum()
+    PARTS.iter().map(|(memory, _)| memory.used()).sum::<usize>() + WATCHES.used()
 }
 
 /// Less is not worth counting.
@@ -52,6 +56,10 @@ pub struct SharedMemory {
 impl SharedMemory {
     const fn new(bytes_max: usize) -> SharedMemory {
         SharedMemory { bytes_max: AtomicUsize::new(bytes_max), used: AtomicUsize::new(0) }
+    }
+
+    pub fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
     }
 
     pub fn free(&self) -> usize {

@@ -1,9 +1,9 @@
 //! What a front can ask for, and how large the answer may become.
 
 use bytes::Bytes;
-use types::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
+use types::limits::{RANGE_ANSWER_BYTES, TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
 use types::{
-    Excerpt, Mutation, OnFailure, PageQuery, PartitionId, RecordKind, RequestId, Stamp, Transaction,
+    Excerpt, Mutation, OnFailure, PageQuery, PartitionId, RangePurpose, RecordKind, RequestId, Stamp, Transaction,
     TransactionOperation, namespaces,
 };
 use wire::requests::{ClientOperation, ExpiredKeys, LogOutcome};
@@ -38,7 +38,14 @@ impl Operation {
             }
             Operation::Transact(transaction, on_failure) => {
                 let (id, stamp) = identity();
-                ClientOperation::Transact(Box::new(transaction), on_failure, LogOutcome::IfChanged, id, stamp)
+                ClientOperation::Transact(
+                    Box::new(transaction),
+                    on_failure,
+                    LogOutcome::IfChanged,
+                    Vec::new(),
+                    id,
+                    stamp,
+                )
             }
             Operation::List { partition, prefix, after, keys_max, bytes_max } => {
                 let (kind, records_max) = (RecordKind::User, keys_max.min(types::limits::PAGE_RECORDS_MAX));
@@ -52,7 +59,7 @@ impl Operation {
 
 /// Whether this is a read that can simply be repeated if there is no memory for its answer. It needs no reservation at first.
 pub fn is_repeatable_read(operation: &ClientOperation) -> bool {
-    matches!(operation, ClientOperation::Get(_) | ClientOperation::Collect(_))
+    matches!(operation, ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::ReadRange(_))
 }
 
 pub(crate) fn writes_namespace(operation: &ClientOperation) -> bool {
@@ -62,7 +69,10 @@ pub(crate) fn writes_namespace(operation: &ClientOperation) -> bool {
             let mut steps = transaction.then.iter().chain(&transaction.otherwise);
             steps.any(|step| step.writes() && namespaces::contains(step.key()))
         }
-        ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::Scan(..) => false,
+        ClientOperation::Get(_)
+        | ClientOperation::Collect(_)
+        | ClientOperation::Scan(..)
+        | ClientOperation::ReadRange(_) => false,
     }
 }
 
@@ -72,6 +82,11 @@ pub fn answer_bytes_max(operation: &ClientOperation) -> usize {
         ClientOperation::Get(_) => VALUE_BYTES_MAX,
         ClientOperation::Collect(keys) => TRANSACTION_READ_BYTES_MAX.min(keys.len() * VALUE_BYTES_MAX),
         ClientOperation::Scan(_, query, _) => query.bytes_max,
+        ClientOperation::ReadRange(read) => match read.query.purpose {
+            RangePurpose::Count | RangePurpose::Check => 0,
+            _ if read.query.records_max == 0 => 0,
+            _ => (read.partitions.len() * read.query.bytes_max).min(RANGE_ANSWER_BYTES + read.query.bytes_max),
+        },
         ClientOperation::Mutate(..) => 0,
         ClientOperation::Transact(transaction, ..) => {
             result_bytes_max(&transaction.then).max(result_bytes_max(&transaction.otherwise))

@@ -3,7 +3,7 @@
 use crate::memory::{CALLS, Held, SMALL_BYTES};
 use replcore::{Answer, KeyVersion};
 use tokio::sync::oneshot;
-use types::{Epoch, ErrorCode, NodeId, OperationResult, Stamp};
+use types::{Epoch, ErrorCode, NodeId, OperationResult, Page, Stamp};
 
 /// What an answer, or an item in it, takes besides its key and value, about.
 const OVERHEAD_BYTES: usize = 48;
@@ -52,16 +52,18 @@ pub fn answer_bytes(answer: &Answer) -> usize {
     let variable = match answer {
         Answer::Found(record) => record.value.len(),
         Answer::Keys(keys) => keys.iter().map(|key| OVERHEAD_BYTES + value_bytes(key)).sum(),
-        Answer::Page(page) => {
-            let items = page.items.iter();
-            items.map(|item| OVERHEAD_BYTES + item.name.len() + item.value.as_ref().map_or(0, |it| it.len())).sum()
-        }
+        Answer::Page(page) => page_bytes(page),
+        Answer::RangeParts(parts) => parts.iter().map(|part| OVERHEAD_BYTES + page_bytes(&part.page)).sum(),
         Answer::Transacted { outcome, .. } => {
             outcome.results.iter().map(OperationResult::value_bytes).map(|bytes| OVERHEAD_BYTES + bytes).sum()
         }
         _ => 0,
     };
     OVERHEAD_BYTES + variable
+}
+
+fn page_bytes(page: &Page) -> usize {
+    page.items.iter().map(|item| OVERHEAD_BYTES + item.name.len() + item.value.as_ref().map_or(0, |it| it.len())).sum()
 }
 
 /// Takes the response to a single attempt.

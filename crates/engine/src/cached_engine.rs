@@ -10,11 +10,12 @@
 
 use crate::read_speed::{ReadSpeed, disk_bytes};
 use crate::record_cache::{CachedRecord, Known, Name, RecordCache};
+use crate::selection::Selection;
 use crate::{ApplyBatch, Engine, EngineError, Keyspace, Statistics, VerifyStep};
 use bytes::Bytes;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
-use types::{EntryId, Record, RecordKey, RecordKind, Seq};
+use types::{EntryId, Record, RecordKey, Seq};
 
 /// Partitions are spread over this many locks.
 const STRIPES: usize = 16;
@@ -162,15 +163,8 @@ impl<E: Engine> Engine for CachedEngine<E> {
         self.inner.applied(keyspace)
     }
 
-    fn scan(
-        &self,
-        keyspace: Keyspace,
-        kind: RecordKind,
-        after: Option<&[u8]>,
-        limit_records: usize,
-        limit_bytes: usize,
-    ) -> Result<Vec<(Bytes, Record)>, EngineError> {
-        self.inner.scan(keyspace, kind, after, limit_records, limit_bytes)
+    fn select(&self, keyspace: Keyspace, selection: &Selection) -> Result<Vec<(Bytes, Record)>, EngineError> {
+        self.inner.select(keyspace, selection)
     }
 
     fn keyspaces(&self) -> Result<Vec<Keyspace>, EngineError> {

@@ -7,6 +7,7 @@
 //! [`replacement`] explains why a failure or a crash at any step leaves one whole store.
 
 use crate::replacement::{self, Opened};
+use crate::selection::Selection;
 use crate::store_failure::UnreportedDamage;
 use crate::{ApplyBatch, Disk, Engine, EngineError, EngineOptions, Keyspace, Statistics, VerifyStep};
 use bytes::Bytes;
@@ -289,15 +290,8 @@ impl<E: Engine> Engine for Compactable<E> {
         self.with(|store| store.applied(keyspace))
     }
 
-    fn scan(
-        &self,
-        keyspace: Keyspace,
-        kind: RecordKind,
-        after: Option<&[u8]>,
-        limit_records: usize,
-        limit_bytes: usize,
-    ) -> Result<Vec<(Bytes, Record)>, EngineError> {
-        self.with(|store| store.scan(keyspace, kind, after, limit_records, limit_bytes))
+    fn select(&self, keyspace: Keyspace, selection: &Selection) -> Result<Vec<(Bytes, Record)>, EngineError> {
+        self.with(|store| store.select(keyspace, selection))
     }
 
     fn keyspaces(&self) -> Result<Vec<Keyspace>, EngineError> {

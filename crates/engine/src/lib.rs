@@ -39,6 +39,7 @@ mod rebuild;
 mod record_cache;
 mod redb;
 mod replacement;
+mod selection;
 mod sled;
 mod store_directory;
 mod store_failure;
@@ -52,6 +53,7 @@ pub use crate::open::{open, stored_engine};
 pub use crate::own_volume::StoreVolumes;
 pub use crate::redb::RedbEngine;
 pub use crate::replacement::{copy_files, quarantine, was_rebuilt};
+pub use crate::selection::Selection;
 pub use crate::sled::SledEngine;
 pub use crate::store_directory::is_given_up;
 pub use keyspace::{Keyspace, NAME_BYTES_MAX, VALUE_BYTES_MAX};
@@ -173,14 +175,17 @@ pub trait Engine: Send + Sync {
         }
     }
 
-    /// Reads a page of records of one kind, in byte order of their names, starting after `after`.
-    ///
-    /// The page has at most `limit_records` records and ends once names and values reach `limit_bytes`, but it contains
-    /// at least one record if there is one and `limit_records` isn't 0. An empty page means that there are no more.
+    /// Reads a page of records, by the byte order of their names. If it has room for another record, there are no more.
     /// Each page is a consistent snapshot; writes may happen between two pages (P23, snapshots).
     ///
     /// # Errors
     /// [`EngineError::Corrupt`] if the stored data can't be trusted.
+    fn select(&self, keyspace: Keyspace, selection: &Selection) -> Result<Vec<(Bytes, Record)>, EngineError>;
+
+    /// [`Engine::select`] for [the records after a name](Selection::after).
+    ///
+    /// # Errors
+    /// As there.
     fn scan(
         &self,
         keyspace: Keyspace,
@@ -188,7 +193,9 @@ pub trait Engine: Send + Sync {
         after: Option<&[u8]>,
         limit_records: usize,
         limit_bytes: usize,
-    ) -> Result<Vec<(Bytes, Record)>, EngineError>;
+    ) -> Result<Vec<(Bytes, Record)>, EngineError> {
+        self.select(keyspace, &Selection::after(kind, after, limit_records, limit_bytes))
+    }
 
     /// All existing keyspaces, in order, including damaged and partly deleted ones.
     ///

@@ -1,9 +1,14 @@
 //! One client of one process, with its runtime.
 
+use crate::arguments::{
+    ConditionArgument, FenceArgument, LifetimeArgument, ListArguments, condition, cursor_text, fence, item,
+    list_options,
+};
 use crate::call::{Call, lock};
 use crate::errors::{ConditionFailedError, InvalidError, exception};
 use crate::lease::Lease;
 use crate::scan::Scan;
+use crate::transaction::Run;
 use crate::unforked::Unforked;
 use crate::watch::Watch;
 use bytes::Bytes;
@@ -17,59 +22,10 @@ use std::time::Duration;
 use tls::Credentials;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::OnceCell;
-use types::{
-    Condition, Edit, Fence, FencingToken, LeaseId, Lifetime, NewLifetime, Seq, Transaction, TransactionOperation,
-};
+use types::{Condition, LeaseId, Seq};
 
 /// As Python has them. A `Vec<u8>` is `bytes` there.
 type Versioned = Option<(Vec<u8>, u64)>;
-type FenceArgument = Option<(String, u64)>;
-/// A TTL in milliseconds, and a lease.
-type LifetimeArgument = (Option<u64>, Option<u64>);
-
-#[derive(FromPyObject)]
-enum ConditionArgument {
-    /// Whether the key exists.
-    Exists(bool),
-    Version(u64),
-    Value(Vec<u8>),
-}
-
-#[derive(FromPyObject)]
-enum WriteArgument {
-    Add(i64),
-    Put(Vec<u8>, LifetimeArgument),
-}
-
-fn condition(given: Option<ConditionArgument>) -> Condition {
-    match given {
-        None => Condition::None,
-        Some(ConditionArgument::Exists(true)) => Condition::Present,
-        Some(ConditionArgument::Exists(false)) => Condition::Absent,
-        Some(ConditionArgument::Version(version)) => Condition::Version(Seq(version)),
-        Some(ConditionArgument::Value(value)) => Condition::Value(value.into()),
-    }
-}
-
-fn fence(given: FenceArgument) -> Option<Fence> {
-    given.map(|(name, token)| Fence { name: name.into(), token: FencingToken(token) })
-}
-
-/// `None` deletes.
-fn step((key, write): (Vec<u8>, Option<WriteArgument>)) -> TransactionOperation {
-    let key = Bytes::from(key);
-    let edit = match write {
-        None => return TransactionOperation::Delete { key },
-        Some(WriteArgument::Add(by)) => Edit::Add(by),
-        Some(WriteArgument::Put(value, (ttl_ms, lease))) => {
-            match ttl_ms.map(Lifetime::Milliseconds).or(lease.map(|lease| Lifetime::Lease(LeaseId(lease)))) {
-                Some(lifetime) => Edit::Set { value: value.into(), lifetime: NewLifetime::Begins(lifetime) },
-                None => return TransactionOperation::Put { key, value: value.into() },
-            }
-        }
-    };
-    TransactionOperation::Edit { key, condition: Condition::None, edit }
-}
 
 fn versioned(found: Option<Found>) -> Versioned {
     found.map(|found| (found.value.into(), found.version.0))
@@ -272,25 +228,15 @@ impl Connection {
         self.start(async move |cluster| cluster.client().await?.set_ttl(key, ttl).await.map_err(exception))
     }
 
-    /// The call returns whether the conditions have held.
-    fn commit(
-        &self,
-        conditions: Vec<(Vec<u8>, ConditionArgument)>,
-        writes: Vec<(Vec<u8>, Option<WriteArgument>)>,
-        fenced_by: FenceArgument,
-    ) -> PyResult<Call> {
-        let transaction = Transaction {
-            conditions: conditions.into_iter().map(|(key, given)| (key.into(), condition(Some(given)))).collect(),
-            then: writes.into_iter().map(step).collect(),
-            otherwise: Vec::new(),
-            fence: fence(fenced_by),
-        };
+    fn transaction(&self) -> PyResult<Call> {
+        self.start(async |cluster| Ok(Run::first(cluster.client().await?)))
+    }
+
+    /// The call returns the items and the cursor.
+    fn list(&self, arguments: ListArguments) -> PyResult<Call> {
         self.start(async |cluster| {
-            if transaction.first_key().is_none() {
-                return Ok(true);
-            }
-            let outcome = cluster.client().await?.transact_all_or_nothing(transaction).await;
-            outcome.map(|outcome| outcome.succeeded).map_err(exception)
+            let listing = cluster.client().await?.list(list_options(arguments)).await.map_err(exception)?;
+            Ok((Vec::from_iter(listing.items.into_iter().map(item)), cursor_text(&listing.cursor)))
         })
     }
 

@@ -8,11 +8,13 @@
 #[cfg(panic = "abort")]
 compile_error!("a panic would end the interpreter; build with maturin, or with --profile python");
 
+mod arguments;
 mod call;
 mod connection;
 mod errors;
 mod lease;
 mod scan;
+mod transaction;
 mod unforked;
 mod watch;
 
@@ -26,6 +28,8 @@ mod _native {
     use crate::lease::Lease;
     #[pymodule_export]
     use crate::scan::Scan;
+    #[pymodule_export]
+    use crate::transaction::Run;
     #[pymodule_export]
     use crate::watch::Watch;
 }

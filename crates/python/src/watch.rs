@@ -2,6 +2,7 @@
 //!
 //! Waiting and taking are separate steps, so a wait that is interrupted loses no event.
 
+use crate::arguments::{cursor_text, parse_cursor};
 use crate::call::{Call, lock};
 use crate::errors::{CompactedError, InvalidError, exception};
 use crate::unforked::Unforked;
@@ -14,10 +15,12 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use types::{PartitionId, Seq};
+use types::PartitionId;
 
 /// A cursor also moves without events. An old one could be compacted although nothing was missed.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// If the program asks for the status.
+const LOOK_OFTEN: Duration = Duration::from_millis(100);
 
 /// A key, its value, its version, and whether it has expired.
 type Event = (Vec<u8>, Option<Vec<u8>>, u64, bool);
@@ -118,15 +121,6 @@ impl Drop for Watching {
 #[pyclass(frozen, module = "ringleader._native")]
 pub(crate) struct Watch(Unforked<Watching>);
 
-/// `PARTITION:POSITION`, separated by commas.
-fn parse_cursor(text: &str) -> Option<Cursor> {
-    let position = |part: &str| {
-        let (partition, position) = part.split_once(':')?;
-        Some((PartitionId(partition.parse().ok()?), Seq(position.parse().ok()?)))
-    };
-    Some(Cursor { positions: text.split(',').map(position).collect::<Option<_>>()? })
-}
-
 impl Watch {
     pub(crate) async fn open(
         client: &Client,
@@ -134,13 +128,18 @@ impl Watch {
         (after, initial): (Option<&str>, bool),
         fail_after: Option<Duration>,
     ) -> PyResult<Watch> {
-        let partitions = match &target {
-            WatchTarget::Key(key) => vec![client.view().partition_of(key)],
-            WatchTarget::Prefix(_) => client.view().partition_count.ids().collect(),
+        let count = client.view().partition_count;
+        // Before 0.7, the cursor of a hash tag had all partitions.
+        let has = |cursor: &Cursor, partitions: &mut dyn Iterator<Item = PartitionId>| {
+            cursor.positions.keys().copied().eq(partitions)
+        };
+        let is_prefix = matches!(target, WatchTarget::Prefix(_));
+        let fits = |cursor: &Cursor| {
+            has(cursor, &mut target.partitions(count)) || (is_prefix && has(cursor, &mut count.ids()))
         };
         let from = match after {
             // The library would watch a partition that the cursor lacks from now on, and so skip changes.
-            Some(text) => match parse_cursor(text).filter(|cursor| cursor.positions.keys().eq(&partitions)) {
+            Some(text) => match parse_cursor(text).filter(fits) {
                 Some(cursor) => WatchFrom::After(cursor),
                 None => return Err(InvalidError::new_err("after: this is no cursor of a watch of these keys")),
             },
@@ -162,7 +161,8 @@ impl Watch {
 
 async fn wait_with(mut reader: Reader, state: Arc<Mutex<State>>, news: watch::Sender<()>) {
     let arrived = loop {
-        match timeout(LOOK_EVERY, reader.next()).await {
+        let pause = if lock(&state).wants_status { LOOK_OFTEN } else { LOOK_EVERY };
+        match timeout(pause, reader.next()).await {
             Ok(arrived) => break arrived,
             Err(_) => lock(&state).look_at(&mut reader),
         }
@@ -214,8 +214,7 @@ impl Watch {
     fn cursor(&self) -> PyResult<Option<String>> {
         let mut state = lock(&self.0.get()?.state);
         let cursor = state.idle_reader().map(|reader| reader.cursor()).unwrap_or_else(|| state.cursor.clone());
-        let part = |(partition, position): (&PartitionId, &Seq)| format!("{}:{}", partition.0, position.0);
-        Ok(cursor.map(|cursor| Vec::from_iter(cursor.positions.iter().map(part)).join(",")))
+        Ok(cursor.as_ref().map(cursor_text))
     }
 
     /// Ends all waits.

@@ -5,8 +5,8 @@ use crate::transaction_message::TransactionMessage;
 use crate::wal_record::PersistRecord;
 use bytes::Bytes;
 use types::{
-    EditError, EntryId, ErrorCode, Expiry, FencingToken, Generation, NodeId, Page, PageQuery, PartitionId, Record,
-    RecordKey, RecordKind, Seq, Term, TransactionOutcome, WriteOutcome,
+    EditError, EntryId, ErrorCode, Expiry, FencingToken, Generation, NodeId, Page, PartitionId, RangePart, RangeQuery,
+    Record, RecordKey, RecordKind, Seq, Term, TransactionOutcome, WriteOutcome,
 };
 
 /// Identifies a client's request until it is answered. The driver chooses the handles; two open requests never share
@@ -96,14 +96,15 @@ pub enum Effect {
     /// P59 (known cures): if a page for this receiver still waits to be read, it is urgent now.
     HurryRead { to: NodeId },
     /// Read the records that match a query, all at one instant that is not before this effect. Answer with
-    /// [`Event::Scanned`](crate::Event::Scanned). Include values that are too long for the page.
+    /// [`Event::Scanned`](crate::Event::Scanned). Include values that are too long for the page. Hidden names may be
+    /// among them.
     ScanState {
         /// To be repeated in the answer.
         handle: RequestHandle,
         /// The generation to read.
         generation: Generation,
         /// Which records.
-        query: PageQuery,
+        query: RangeQuery,
     },
     /// Start a timer for a key. When it runs out, send [`Event::KeysExpired`](crate::Event::KeysExpired).
     ///
@@ -171,6 +172,8 @@ pub enum Answer {
     Found(Record),
     /// A page of the partition's records.
     Page(Page),
+    /// The pages of several partitions. Only a [`Gathering`](crate::Gathering) makes this answer.
+    RangeParts(Vec<RangePart>),
     /// The key has no value. To a delete, it means that there was nothing to delete.
     NotFound,
     /// The condition does not hold, so nothing was written.

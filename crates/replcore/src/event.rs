@@ -8,8 +8,8 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::{
-    Configuration, EndedGrants, EntryId, Epoch, Generation, Mutation, NodeId, OnFailure, PageQuery, PartitionId,
-    Record, RecordKey, RequestId, Seq, Stamp, Term, TransactionPart, View,
+    Configuration, EndedGrants, EntryId, Epoch, Generation, ListedRange, Mutation, NodeId, OnFailure, PartitionId,
+    RangePurpose, RangeQuery, Record, RecordKey, RequestId, Seq, Stamp, Term, TransactionPart, View,
 };
 
 /// A client's write.
@@ -39,6 +39,8 @@ pub struct TransactionProposal {
     pub stamp: Stamp,
     /// The part of each partition. The first one belongs to the home.
     pub parts: Vec<(PartitionId, TransactionPart)>,
+    /// P76 (ranges in transactions): ranges of the home that must be unchanged.
+    pub ranges: Vec<ListedRange>,
     /// Only the home needs to know this.
     pub on_failure: OnFailure,
     /// P71 (settled retries): log the outcome even if nothing changes.
@@ -103,17 +105,18 @@ pub enum Event {
         /// The request to answer.
         handle: RequestHandle,
         /// Which records.
-        query: PageQuery,
+        query: RangeQuery,
     },
-    /// As [`Event::ReadPage`], but the page leaves out the keys whose TTL is over, and doesn't wait until they are deleted.
-    ReadPageToCount { handle: RequestHandle, query: PageQuery },
+    /// P75 (lists): a client asks whether a range has changed. The answer is an empty page if not, and otherwise
+    /// [`Answer::ConditionFailed`](crate::Answer::ConditionFailed).
+    CheckRange { handle: RequestHandle, listed: ListedRange },
     /// The answer to [`Effect::ScanState`](crate::Effect::ScanState).
     Scanned {
         /// The handle of that effect.
         handle: RequestHandle,
         /// The last applied entry when the records were read.
         applied: Seq,
-        /// The records that match the query, ordered by name. All were read at the same instant.
+        /// The records that match the query, in its direction. All were read at the same instant.
         records: Vec<(Bytes, Record)>,
         /// Whether no more records match.
         ended: bool,
@@ -209,6 +212,14 @@ impl Event {
         (!partitions.is_empty()).then(|| Event::NewPrimaries { partitions: Arc::new(partitions) })
     }
 
+    /// The event for this partition's part in a read of a range. Only a check uses `at`.
+    pub fn read_range(handle: RequestHandle, query: RangeQuery, at: Seq) -> Event {
+        match query.purpose {
+            RangePurpose::Check => Event::CheckRange { handle, listed: ListedRange::new(query.range, at) },
+            _ => Event::ReadPage { handle, query },
+        }
+    }
+
     /// The client's request that begins with this event, if it is one.
     pub(crate) fn request(&self) -> Option<RequestHandle> {
         match self {
@@ -218,7 +229,7 @@ impl Event {
             | Event::VouchedRead { handle, .. }
             | Event::ReadKeys { handle, .. }
             | Event::ReadPage { handle, .. }
-            | Event::ReadPageToCount { handle, .. } => Some(*handle),
+            | Event::CheckRange { handle, .. } => Some(*handle),
             _ => None,
         }
     }

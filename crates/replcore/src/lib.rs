@@ -48,6 +48,7 @@
 //! | `snapshot_queue.rs` | in which order, and how fast, a node reads for the snapshots that it sends |
 //! | `stamp_window.rs` | which timestamps of requests a partition accepts |
 //! | `starts.rs` | whether a node runs on a stale copy of its data directory |
+//! | `gathering.rs` | how the pages of many partitions become one answer |
 //! | `salvage.rs` | what the disks of a stopped cluster contain |
 //! | `version_offset.rs` | how versions begin anew after a restore |
 //! | `read_confirmation/` | the two rules by which a read is confirmed |
@@ -65,6 +66,7 @@ mod early_messages;
 mod effect;
 mod event;
 mod follower;
+mod gathering;
 mod local_replica;
 mod log;
 mod membership;
@@ -100,11 +102,11 @@ mod tests;
 pub use change_feed::{ChangedKey, CommittedChanges, FeedError};
 pub use effect::{Answer, Apply, Effect, FailedStep, KeyVersion, PersistIndex, RequestHandle};
 pub use event::{Event, Proposal, TransactionProposal};
+pub use gathering::Gathering;
 pub use memory_budget::{MemoryBudget, MemoryUse, even_limit};
 pub use message::{Body, Chunk, Message, PromiseCount, SnapshotId};
 pub use message_check::{Verdict, check_message};
 pub use primary::filling::Hindrance;
-pub use primary::scans::ITEM_BYTES;
 pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
 pub use read_confirmation::{CountAnswer, NodeRounds, VouchingNode, believed_term};
 pub use recovery::{Recovered, Recovery};

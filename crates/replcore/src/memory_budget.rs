@@ -11,7 +11,8 @@
 //! The other half: a quarter for what clients and peers have in flight, an eighth for the state's cache, and an eighth
 //! for the program itself, with the timers of TTLs.
 //!
-//! The engine's index grows with the data and can't be given up. The replicas make room for it, with up to half of their share.
+//! The engine's index grows with the data and can't be given up, and neither can watches. The replicas make room for both,
+//! with up to half of their share.
 
 use crate::settings::Settings;
 
@@ -41,7 +42,7 @@ const _: () = assert!(LOG_BY_GROUPS <= KEPT && KEPT + WRITTEN <= NEARLY_FULL && 
 pub struct MemoryBudget {
     /// For the whole process, in bytes.
     pub bytes: usize,
-    /// What the engine's index takes of that now.
+    /// What the engine's index and the watches take of that now.
     pub index: usize,
 }
 

@@ -9,7 +9,7 @@ use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 use std::hash::{Hash, Hasher};
-use types::{Batch, Change, Record, RecordKey, RecordKind, Seq};
+use types::{Batch, Change, RecordKey, RecordKind, Seq};
 
 /// Records with their new values and the entries that wrote them, ordered by record.
 type Changes = Vec<(RecordKey, Option<Bytes>, Seq)>;
@@ -102,30 +102,20 @@ impl Overlay {
         of_kind.map(|(key, versions)| (&key.name, &versions.newest))
     }
 
-    /// The records of a kind, as of entry `at`, that were written after entry `after`. Returns the first `count` of the
-    /// `wanted` ones by name, and whether that is all of them. Deleted records are left out.
+    /// The `wanted` records of a kind, as of entry `at`, that were written after entry `after`, in no particular order. Deleted
+    /// records are left out.
     pub(crate) fn written_between(
         &self,
         kind: RecordKind,
         wanted: impl Fn(&Bytes) -> bool,
         after: Seq,
         at: Seq,
-        count: usize,
-    ) -> (BTreeMap<Bytes, Record>, bool) {
-        let mut added = BTreeMap::new();
-        let mut all = true;
-        for key in self.records.keys().filter(|key| key.kind == kind && wanted(&key.name)) {
-            let version = self.newest_at(key, at).filter(|version| version.seq > after);
-            let Some((seq, Some(value))) = version.map(|version| (version.seq, version.value.clone())) else {
-                continue;
-            };
-            added.insert(key.name.clone(), Record { seq, value });
-            if added.len() > count {
-                added.pop_last();
-                all = false;
-            }
-        }
-        (added, all)
+    ) -> impl Iterator<Item = (&Bytes, Seq, &Bytes)> {
+        let records = self.records.iter().filter(move |(key, _)| key.kind == kind && wanted(&key.name));
+        records.filter_map(move |(key, versions)| {
+            let version = versions.newest_at(at).filter(|version| version.seq > after)?;
+            Some((&key.name, version.seq, version.value.as_ref()?))
+        })
     }
 
     /// Removes the changes of a truncated entry. The newest entry must be removed first.

@@ -17,7 +17,7 @@ use crate::remembered_requests::RememberedRequests;
 use crate::state::{State, StateDamaged};
 use crate::wal_record::{MalformedRecord, ReplicaMeta};
 use bytes::Bytes;
-use types::{Batch, Entry, EntryId, Generation, Record, RecordKey, Seq};
+use types::{Batch, Entry, EntryId, Generation, ListedRange, Record, RecordKey, RecordKind, Seq};
 
 /// See [`handed_out`].
 const COPIED_BYTES_MAX: usize = 512;
@@ -165,6 +165,22 @@ impl PartitionData {
             Some(version) => Ok(version.value.is_some().then_some(version.seq)),
             None => state.version(self.generation, key),
         }
+    }
+
+    /// The first entry up to `through` that changes a key of a range after it was listed. If the entries since then are not all
+    /// here, the range counts as changed by entry 0.
+    pub(crate) fn first_change(&self, ranges: &[ListedRange], through: Seq) -> Option<Seq> {
+        let earliest = ranges.iter().map(|listed| listed.at).min()?;
+        let is_known = ranges.iter().all(|listed| listed.at <= through);
+        let Some(mut entries) = is_known.then(|| self.log.following(earliest, through)).flatten() else {
+            return Some(Seq(0));
+        };
+        let changes_range = |entry: &&Entry| {
+            let batch = Batch::decode(&entry.payload).expect("an entry is decoded before it is appended");
+            let mut keys = batch.changes.iter().map(|change| &change.key).filter(|key| key.kind == RecordKind::User);
+            keys.any(|key| ranges.iter().any(|listed| listed.at < entry.id.seq && listed.range.contains(&key.name)))
+        };
+        entries.find(changes_range).map(|entry| entry.id.seq)
     }
 
     // ------------------------------------------------------------------------------------------ the state

@@ -11,7 +11,7 @@
 use rustc_hash::FxHasher;
 use std::hash::{Hash, Hasher};
 use std::num::NonZeroU32;
-use types::{Lifetime, Mutation, MutationKind, OnFailure, Transaction};
+use types::{Lifetime, ListedRange, Mutation, MutationKind, OnFailure, Transaction};
 
 /// A short hash of a request as its client has sent it: before a TTL becomes a time, or a version is translated.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -40,6 +40,12 @@ impl RequestDigest {
             steps
         });
         RequestDigest::of(&(conditions, branches, fence, on_failure))
+    }
+
+    /// The digest of the same transaction, if it also depends on these ranges.
+    #[must_use]
+    pub fn with_ranges(self, ranges: &[ListedRange]) -> RequestDigest {
+        if ranges.is_empty() { self } else { RequestDigest::of(&(self, ranges)) }
     }
 
     fn of(content: &impl Hash) -> RequestDigest {

@@ -24,6 +24,11 @@ impl VersionOffset {
         }
     }
 
+    /// Translates the position at which a client has read a range. One of an earlier cluster becomes one that no log reaches.
+    pub fn take_position(self, at: Seq) -> Seq {
+        Seq(at.0.checked_sub(self.0).unwrap_or(u64::MAX))
+    }
+
     /// Translates all conditions of a client's transaction.
     pub fn take_transaction(self, transaction: &mut Transaction) {
         let Transaction { conditions, then, otherwise, .. } = transaction;
@@ -48,6 +53,8 @@ impl VersionOffset {
             Answer::Found(record) => show(&mut record.seq),
             Answer::Page(page) => page.items.iter_mut().map(|item| &mut item.seq).chain([&mut page.at]).for_each(show),
             Answer::ConditionFailed { version } => version.iter_mut().for_each(show),
+            // Its pages were translated one by one.
+            Answer::RangeParts(_) => {}
             Answer::NotFound | Answer::Fenced { .. } | Answer::Cancelled(_) | Answer::ReusedId | Answer::Error(_) => {}
         }
     }

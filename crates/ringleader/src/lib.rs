@@ -72,8 +72,9 @@ pub use client::*;
 #[doc(inline)]
 pub use client::{
     Client, Connector, Coordination, Cursor, DeleteOutcome, Error, Found, HeldLock, Leaders, Lease, LeaseStatus,
-    LockObserver, LockRequest, LockStatus, Options, PutOutcome, Scan, ScanItem, ScanOptions, Sender, Token, Transacted,
-    TransactionBuilder, Ttl, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate, Written, json,
+    ListOptions, Listing, LockObserver, LockRequest, LockStatus, Options, PutOutcome, Scan, ScanItem, ScanOptions,
+    Sender, Token, Transacted, TransactionBuilder, Ttl, Tx, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget,
+    WatchUpdate, Written, json,
 };
 pub use tls::{Credentials, CredentialsFile};
 pub use types;

@@ -26,6 +26,7 @@
 //! | `control` | the session with the viewleader: views, users and certificates down, heartbeats and reports up |
 //! | `store` | the data directory, the write-ahead log, and the engine's threads |
 //! | `messaging` | what these parts send each other |
+//! | `watches` | the streams of watches, and how shards feed them |
 //! | `basics` | settings, identity, clocks, errors and metrics |
 //!
 //! # The path of a write
@@ -58,6 +59,7 @@ mod routing;
 mod shard;
 mod stopped;
 mod store;
+pub mod watches;
 
 pub use basics::config::Config;
 pub use basics::error::Error;

@@ -5,7 +5,7 @@
 //! - [`view`]: the nodes of the cluster, and which of them replicate a partition; [`shared_list`] and [`shared_map`] let
 //!   many views share their memory
 //! - [`entry`] and [`record`]: what a partition's log and its state contain
-//! - [`request`], [`transaction`], [`transaction_outcome`] and [`page`]: what clients ask for, and the answers
+//! - [`request`], [`transaction`], [`transaction_outcome`], [`page`] and [`range`]: what clients ask for, and the answers
 //! - [`edit`]: changes that depend on the current value; [`decimal`] adds fractions exactly
 //! - [`hash`]: values with named fields; [`excerpt`] reads some of them
 //! - [`expiry`]: values with a limited lifetime; [`clocks`]: what time it is, if some clocks may be wrong
@@ -47,6 +47,7 @@ pub mod operation;
 pub mod page;
 pub mod placement;
 pub mod position;
+pub mod range;
 pub mod rebalance;
 pub mod receipt;
 pub mod record;
@@ -78,6 +79,7 @@ pub use log_mark::LogMark;
 pub use operation::{Configure, Operation};
 pub use page::{Page, PageItem, PageQuery};
 pub use position::{PartitionCount, Position};
+pub use range::{KeyRange, ListedRange, RangePart, RangePurpose, RangeQuery};
 pub use record::{Record, RecordKey, RecordKind};
 pub use request::{Condition, Fence, Mutation, MutationKind, RequestId, Stamp, WriteOutcome};
 pub use shared_list::SharedList;

@@ -33,6 +33,16 @@ pub const COMPARED_VALUE_BYTES_MAX: usize = VALUE_BYTES_MAX;
 pub const PAGE_RECORDS_MAX: usize = 4096;
 /// Size of a scan's page unless the request sets one. The maximum is [`VALUE_BYTES_MAX`].
 pub const PAGE_BYTES_DEFAULT: usize = 256 << 10;
+/// Most partitions in one request for a range.
+pub const RANGE_PARTITIONS_MAX: usize = 256;
+/// An answer about a range takes no more pages once it has this many bytes.
+pub const RANGE_ANSWER_BYTES: usize = 2 << 20;
+/// Most keys in a list.
+pub const LIST_KEYS_MAX: usize = TRANSACTION_KEYS_MAX;
+/// Most bytes in the keys and values of a list.
+pub const LIST_BYTES_MAX: usize = TRANSACTION_READ_BYTES_MAX;
+/// Most lists that a transaction can depend on.
+pub const TRANSACTION_RANGES_MAX: usize = 128;
 /// Longest time to live of a value.
 pub const TTL_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Largest message between processes, in bytes. Senders split their batches well before this size.

@@ -95,9 +95,14 @@ impl PartitionCount {
         self.position_of(key).partition(self)
     }
 
+    /// The hash tag that all keys with this prefix have, if the prefix contains a whole one and the cluster has hash tags.
+    pub fn tag_of_prefix(self, prefix: &[u8]) -> Option<&[u8]> {
+        Some(hash_tag(prefix)).filter(|tag| self.has_hash_tags && tag.len() < prefix.len())
+    }
+
     /// The partitions that can have keys with this prefix: one if it contains a whole hash tag, otherwise all.
     pub fn partitions_of_prefix(self, prefix: &[u8]) -> impl Iterator<Item = PartitionId> + use<> {
-        let only = (self.has_hash_tags && hash_tag(prefix).len() < prefix.len()).then(|| self.partition_of(prefix).0);
+        let only = self.tag_of_prefix(prefix).map(|_| self.partition_of(prefix).0);
         only.map_or(0..self.get(), |only| only..only + 1).map(PartitionId)
     }
 }

@@ -11,7 +11,8 @@ impl Call {
     /// What the sender of this call needs.
     pub fn needs(self) -> Needs {
         match self {
-            Call::KvStream | Call::KvCall | Call::KvWatch | Call::CoordinationCoordinate => Needs::Permissions,
+            Call::KvStream | Call::KvCall | Call::KvWatch | Call::KvWatchMany => Needs::Permissions,
+            Call::CoordinationCoordinate => Needs::Permissions,
             Call::ScratchPrint | Call::ScratchSet | Call::ScratchGet | Call::ScratchList => Needs::Permissions,
             Call::RelayPing | Call::RelayClientTunnel => Needs::User,
             Call::KvSizes | Call::LeadersGetView | Call::LeadersWatchView => Needs::User,

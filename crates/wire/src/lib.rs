@@ -1,7 +1,7 @@
 //! Messages between processes: generated from `proto/`, checked, and converted to the domain types of [`types`].
 //!
 //! - [`v1`]: the generated messages, clients and services
-//! - [`requests`] and [`transactions`]: what clients ask storage nodes to do
+//! - [`requests`], [`transactions`], [`ranges`] and [`watches`]: what clients ask storage nodes to do
 //! - [`operations`]: what operators send to the viewleaders
 //! - [`convert`]: views, nodes and log entries
 //! - [`connection`]: settings of connections between processes, and readable errors
@@ -40,6 +40,7 @@ pub mod meter;
 mod names;
 pub mod operations;
 pub mod pinger;
+pub mod ranges;
 pub mod requests;
 pub mod restore_locks;
 pub mod routes;
@@ -48,6 +49,7 @@ pub mod timing;
 pub mod transactions;
 pub mod tunnel;
 pub mod users;
+pub mod watches;
 
 #[allow(missing_docs, unreachable_pub, clippy::all)]
 pub mod v1 {

@@ -1,17 +1,18 @@
-//! Client requests to storage nodes, checked against all limits, and pages of keys.
+//! Client requests to storage nodes, checked against all limits.
 
 use crate::convert::{Malformed, malformed, required};
-use crate::lifetimes::{lifetime_from_wire, lifetime_to_wire};
+use crate::lifetimes::lifetime_to_wire;
+use crate::ranges::{RangeRead, check_range, page_limits};
 use crate::v1;
 use bytes::Bytes;
 use types::access::Action;
 use types::limits::{
-    COMPARED_VALUE_BYTES_MAX, KEY_BYTES_MAX, LOCK_NAME_BYTES_MAX, PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX,
-    TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX, TTL_MAX, VALUE_BYTES_MAX,
+    COMPARED_VALUE_BYTES_MAX, KEY_BYTES_MAX, LOCK_NAME_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX,
+    TRANSACTION_RANGES_MAX, TTL_MAX, VALUE_BYTES_MAX,
 };
 use types::{
-    Condition, Fence, FencingToken, LeaseId, Lifetime, Mutation, MutationKind, OnFailure, Page, PageItem, PageQuery,
-    PartitionCount, PartitionId, RecordKind, RequestId, Seq, Stamp, Transaction, TransactionOperation,
+    Condition, Fence, FencingToken, LeaseId, Lifetime, ListedRange, Mutation, MutationKind, OnFailure, PageQuery,
+    PartitionCount, PartitionId, RangePurpose, RecordKind, RequestId, Seq, Stamp, Transaction, TransactionOperation,
 };
 
 /// # Errors
@@ -112,6 +113,16 @@ fn check_transaction(transaction: &Transaction) -> Result<(), Malformed> {
     Ok(())
 }
 
+fn check_ranges(ranges: &[ListedRange]) -> Result<(), Malformed> {
+    if ranges.len() > TRANSACTION_RANGES_MAX {
+        let count = ranges.len();
+        return Err(malformed(format!(
+            "the transaction has {count} lists, the limit is {TRANSACTION_RANGES_MAX}; split it"
+        )));
+    }
+    ranges.iter().try_for_each(|listed| check_range(&listed.range))
+}
+
 pub fn fence_to_wire(fence: &Fence) -> v1::Fence {
     v1::Fence { name: String::from_utf8_lossy(&fence.name).into_owned(), token: fence.token.0 }
 }
@@ -130,12 +141,15 @@ pub enum ClientOperation {
     Get(Bytes),
     /// Writes a key. The ID and the timestamp identify retries.
     Mutate(Mutation, RequestId, Stamp),
-    /// Changes or reads several keys atomically. The ID and the timestamp identify retries.
-    Transact(Box<Transaction>, OnFailure, LogOutcome, RequestId, Stamp),
+    /// Changes or reads several keys atomically. The ID and the timestamp identify retries. P76 (ranges in transactions): it is
+    /// one more condition that the ranges are unchanged. A transaction with ranges is all or nothing.
+    Transact(Box<Transaction>, OnFailure, LogOutcome, Vec<ListedRange>, RequestId, Stamp),
     /// Reads several keys of one partition at the same instant. There is at least one key.
     Collect(Vec<Bytes>),
     /// Reads a page of a partition's keys.
     Scan(PartitionId, PageQuery, ExpiredKeys),
+    /// Reads a page of each of several partitions.
+    ReadRange(Box<RangeRead>),
 }
 
 /// P71 (settled retries): when a transaction's outcome goes into the log.
@@ -169,24 +183,38 @@ impl ClientOperation {
                 count.partition_of(keys.first().expect("checked when the request arrived"))
             }
             ClientOperation::Scan(partition, ..) => *partition,
+            ClientOperation::ReadRange(read) => read.partitions.first().expect("checked when the request arrived").0,
         }
     }
 
     /// What the request does, as far as permissions are concerned.
-    pub fn action(&self) -> Action<'_> {
-        match self {
+    pub fn actions(&self) -> impl Iterator<Item = Action<'_>> {
+        let main = match self {
             ClientOperation::Get(key) => Action::Read(key),
             ClientOperation::Mutate(mutation, ..) => Action::Mutate(mutation),
             ClientOperation::Transact(transaction, ..) => Action::Transact(transaction),
             ClientOperation::Collect(keys) => Action::Collect(keys),
             ClientOperation::Scan(_, query, _) => Action::Scan(query),
-        }
+            // Such pages only tell how many changes the partitions have had. Watches begin with them.
+            ClientOperation::ReadRange(read)
+                if read.query.records_max == 0 && read.query.purpose != RangePurpose::Check =>
+            {
+                Action::Look
+            }
+            ClientOperation::ReadRange(read) => Action::Read(&read.query.range.prefix),
+        };
+        std::iter::once(main).chain(self.ranges().iter().map(|listed| Action::Read(&listed.range.prefix)))
+    }
+
+    /// The ranges on which a transaction depends.
+    pub fn ranges(&self) -> &[ListedRange] {
+        if let ClientOperation::Transact(_, _, _, ranges, ..) = self { ranges } else { &[] }
     }
 
     /// Whether the request may change data.
     pub fn changes(&self) -> bool {
         match self {
-            ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::Scan(..) => false,
+            Self::Get(_) | Self::Collect(_) | Self::Scan(..) | Self::ReadRange(_) => false,
             ClientOperation::Mutate(..) => true,
             ClientOperation::Transact(transaction, ..) => !transaction.is_read_only(),
         }
@@ -202,7 +230,7 @@ impl ClientOperation {
     /// The size of what the request writes and compares, about.
     pub fn bytes(&self) -> usize {
         match self {
-            ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::Scan(..) => 0,
+            Self::Get(_) | Self::Collect(_) | Self::Scan(..) | Self::ReadRange(_) => 0,
             ClientOperation::Mutate(mutation, ..) => mutation.key.len() + mutation.kind.value().map_or(0, Bytes::len),
             ClientOperation::Transact(transaction, ..) => transaction.bytes(),
         }
@@ -217,7 +245,7 @@ impl ClientOperation {
     /// The fencing token, if the request has one.
     pub fn fence(&self) -> Option<&Fence> {
         match self {
-            ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::Scan(..) => None,
+            Self::Get(_) | Self::Collect(_) | Self::Scan(..) | Self::ReadRange(_) => None,
             ClientOperation::Mutate(mutation, ..) => mutation.fence.as_ref(),
             ClientOperation::Transact(transaction, ..) => transaction.fence.as_ref(),
         }
@@ -226,7 +254,7 @@ impl ClientOperation {
     /// P28 (request IDs): the client's timestamp; reads have none.
     pub fn stamp(&self) -> Option<Stamp> {
         match self {
-            ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::Scan(..) => None,
+            Self::Get(_) | Self::Collect(_) | Self::Scan(..) | Self::ReadRange(_) => None,
             ClientOperation::Mutate(_, _, stamp) | ClientOperation::Transact(.., stamp) => Some(*stamp),
         }
     }
@@ -237,6 +265,7 @@ impl ClientOperation {
     /// [`Malformed`] if a limit is exceeded.
     pub fn check(&self) -> Result<(), Malformed> {
         self.fence().map_or(Ok(()), check_fence)?;
+        check_ranges(self.ranges())?;
         match self {
             ClientOperation::Get(key) => check_key(key),
             ClientOperation::Transact(transaction, ..) => check_transaction(transaction),
@@ -259,6 +288,7 @@ impl ClientOperation {
                 Err(malformed(format!("the prefix or the cursor is longer than {KEY_BYTES_MAX} bytes")))
             }
             ClientOperation::Scan(..) => Ok(()),
+            ClientOperation::ReadRange(read) => read.check(),
         }
     }
 
@@ -297,15 +327,20 @@ impl ClientOperation {
                     }
                 }
             }
-            ClientOperation::Transact(transaction, on_failure, log, id, stamp) => {
+            ClientOperation::Transact(transaction, on_failure, log, ranges, id, stamp) => {
                 let (request, log_outcome) = (Self::request_id(id, stamp), log == LogOutcome::Always);
                 let transact = v1::Transact { request, log_outcome, ..(*transaction).into() };
                 match on_failure {
+                    _ if !ranges.is_empty() => v1::request::Operation::TransactWithRanges(v1::TransactWithRanges {
+                        transact: Some(transact),
+                        ranges: ranges.into_iter().map(Into::into).collect(),
+                    }),
                     OnFailure::Continue => v1::request::Operation::Transact(transact),
                     OnFailure::Cancel => v1::request::Operation::TransactAllOrNothing(transact),
                 }
             }
             ClientOperation::Collect(keys) => v1::request::Operation::Collect(v1::Collect { keys }),
+            ClientOperation::ReadRange(read) => v1::request::Operation::ReadRange((*read).into()),
         }
     }
 
@@ -317,24 +352,30 @@ impl ClientOperation {
             let request = required(request, "the request ID")?;
             Ok((RequestId { client: request.client, counter: request.counter }, Stamp(request.stamp)))
         };
-        let transaction = |transact: v1::Transact, on_failure| {
+        let transaction = |transact: v1::Transact, on_failure, ranges| {
             let (id, stamp) = identity(transact.request)?;
             let log = if transact.log_outcome { LogOutcome::Always } else { LogOutcome::IfChanged };
-            Ok(ClientOperation::Transact(Box::new(transact.try_into()?), on_failure, log, id, stamp))
+            Ok(ClientOperation::Transact(Box::new(transact.try_into()?), on_failure, log, ranges, id, stamp))
         };
         let operation = match required(operation, crate::error_texts::OPERATION)? {
-            Wire::Transact(transact) => return transaction(transact, OnFailure::Continue),
-            Wire::TransactAllOrNothing(transact) => return transaction(transact, OnFailure::Cancel),
+            Wire::Transact(transact) => return transaction(transact, OnFailure::Continue, Vec::new()),
+            Wire::TransactAllOrNothing(transact) => return transaction(transact, OnFailure::Cancel, Vec::new()),
+            Wire::TransactWithRanges(v1::TransactWithRanges { transact, ranges }) => {
+                let ranges: Vec<_> = ranges.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
+                check_ranges(&ranges)?;
+                return transaction(required(transact, "the transaction")?, OnFailure::Cancel, ranges);
+            }
+            Wire::ReadRange(read) => ClientOperation::ReadRange(Box::new(read.try_into()?)),
             Wire::Collect(collect) => ClientOperation::Collect(collect.keys),
             Wire::Get(get) => ClientOperation::Get(get.key),
             Wire::Scan(scan) => {
-                let bytes_max = if scan.bytes_max == 0 { PAGE_BYTES_DEFAULT } else { scan.bytes_max as usize };
+                let (records_max, bytes_max) = page_limits(scan.records_max, scan.bytes_max);
                 let query = PageQuery {
                     kind: RecordKind::User,
                     prefix: scan.prefix,
                     after: scan.after,
-                    records_max: (scan.records_max as usize).min(PAGE_RECORDS_MAX),
-                    bytes_max: bytes_max.min(VALUE_BYTES_MAX),
+                    records_max,
+                    bytes_max,
                     names_only: scan.keys_only,
                     with_lifetimes: scan.with_lifetimes,
                 };
@@ -368,29 +409,5 @@ impl ClientOperation {
             }
         };
         operation.check().map(|()| operation)
-    }
-}
-
-impl From<Page> for v1::Page {
-    fn from(page: Page) -> Self {
-        let item = |PageItem { name: key, seq, value, lifetime }| {
-            let (ttl_ms, lease) = lifetime_to_wire(lifetime);
-            let (version, value_left_out) = (seq.0, value.is_none());
-            v1::Item { key, version, value_left_out, value: value.unwrap_or_default(), ttl_ms, lease }
-        };
-        let items = page.items.into_iter().map(item).collect();
-        v1::Page { items, at: page.at.0, more: page.resume.is_some(), resume: page.resume.unwrap_or_default() }
-    }
-}
-
-impl From<v1::Page> for Page {
-    fn from(page: v1::Page) -> Self {
-        let items = page.items.into_iter().map(|item| PageItem {
-            name: item.key,
-            seq: Seq(item.version),
-            value: (!item.value_left_out).then_some(item.value),
-            lifetime: lifetime_from_wire(item.ttl_ms, item.lease),
-        });
-        Page { items: items.collect(), at: Seq(page.at), resume: page.more.then_some(page.resume) }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::faults::{Fault, Weather};
 use crate::network::{Host, Line, Network, address};
-use crate::programs::{Ledger, Process, Promised, keys, large_values, locks, watches};
+use crate::programs::{Ledger, Process, Promised, keys, large_values, lists, locks, watches};
 use crate::servers::{Cluster, NODES, VIEWLEADERS};
 use crate::world::{Report, World, ms};
 use futures::future::{join, join_all};
@@ -28,12 +28,14 @@ pub enum Story {
     Lines,
     /// A client that has reached only one node can reach all servers again.
     Return,
+    /// Programs list and change groups of keys, while one server at a time fails or is cut from them.
+    Lists,
 }
 
 impl Story {
     pub fn of_seed(seed: u64) -> Story {
-        use Story::{Crowd, Cuts, Failovers, Lines, Return, Storm};
-        const TURNS: [Story; 10] = [Cuts, Failovers, Storm, Lines, Crowd, Cuts, Failovers, Storm, Lines, Return];
+        use Story::{Crowd, Cuts, Failovers, Lines, Lists, Return, Storm};
+        const TURNS: [Story; 10] = [Cuts, Failovers, Storm, Lines, Crowd, Lists, Lists, Storm, Lines, Return];
         TURNS[(seed % TURNS.len() as u64) as usize]
     }
 }
@@ -86,6 +88,7 @@ impl Stage {
             Story::Cuts => Box::pin(self.everyday(&judge, &[CUTS])).await?,
             Story::Failovers => Box::pin(self.everyday(&judge, &[FAILOVERS])).await?,
             Story::Storm => Box::pin(self.everyday(&judge, &[&[CUTS, FAILOVERS].concat(), OUTAGES])).await?,
+            Story::Lists => Box::pin(self.lists(&judge)).await?,
             Story::Crowd => self.crowd(1100 + self.weather.world.below(400)).await?,
             Story::Throng => self.crowd(10_000).await?,
             Story::Lines => Box::pin(self.lines(&judge)).await?,
@@ -164,6 +167,34 @@ impl Stage {
         });
         join(weather, join_all(programs)).await;
         keys::judge_outcomes(judge).await;
+        Some(())
+    }
+
+    async fn lists(&mut self, judge: &Process) -> Option<()> {
+        lists::post_jobs(judge).await;
+        let world = self.weather.world.fork();
+        let line = |most_ms| Line { delay: world.between_ms(0, most_ms), bytes_per_second: None };
+        let processes = [
+            self.start("near", line(1), false).await?,
+            self.start("next", line(3), false).await?,
+            self.start("far", line(40), false).await?,
+        ];
+        let weather = async {
+            self.weather.clone().until(Instant::now() + WEATHER_TIME / 2, &[CUTS, FAILOVERS].concat()).await;
+            self.ledger.close();
+        };
+        let programs = processes.iter().flat_map(|process| lists::BOARDS.map(|board| (process, board)));
+        let programs = programs.map(|(process, board)| {
+            Box::pin(async move {
+                tokio::join!(
+                    lists::move_jobs(process, board),
+                    lists::list_jobs(process, board),
+                    lists::follow_a_list(process, board),
+                    lists::take_seats(process, board == lists::BOARDS[0]),
+                );
+            })
+        });
+        join(weather, join_all(programs)).await;
         Some(())
     }
 

@@ -46,3 +46,8 @@ fn ten_thousand_locks_outlast_their_leader() {
 fn a_client_returns_to_the_direct_ways_and_loses_no_answer() {
     holds(Story::Return, 9, "seeds");
 }
+
+#[test]
+fn lists_show_one_instant_and_transactions_see_no_phantoms() {
+    holds(Story::Lists, 5, "seats");
+}

@@ -1,10 +1,10 @@
 //! Wraps any engine and makes calls fail on demand. For tests.
 
 use bytes::Bytes;
-use engine::{ApplyBatch, Engine, EngineError, Keyspace, Statistics};
+use engine::{ApplyBatch, Engine, EngineError, Keyspace, Selection, Statistics};
 use std::io;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use types::{EntryId, Record, RecordKey, RecordKind};
+use types::{EntryId, Record, RecordKey};
 
 /// The calls that can be made to fail.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -176,17 +176,8 @@ impl<E: Engine> Engine for FaultyEngine<E> {
         self.call(EngineCall::Apply, &keyspaces, |engine| engine.apply(batches))
     }
 
-    fn scan(
-        &self,
-        keyspace: Keyspace,
-        kind: RecordKind,
-        after: Option<&[u8]>,
-        limit_records: usize,
-        limit_bytes: usize,
-    ) -> Result<Vec<(Bytes, Record)>, EngineError> {
-        self.call(EngineCall::Scan, &[keyspace], |engine| {
-            engine.scan(keyspace, kind, after, limit_records, limit_bytes)
-        })
+    fn select(&self, keyspace: Keyspace, selection: &Selection) -> Result<Vec<(Bytes, Record)>, EngineError> {
+        self.call(EngineCall::Scan, &[keyspace], |engine| engine.select(keyspace, selection))
     }
 
     fn keyspaces(&self) -> Result<Vec<Keyspace>, EngineError> {

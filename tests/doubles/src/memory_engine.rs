@@ -5,10 +5,9 @@
 //! the two changes them.
 
 use bytes::Bytes;
-use engine::{ApplyBatch, Engine, EngineError, Keyspace, KeyspaceStatistics, Statistics, VersionedChange};
+use engine::{ApplyBatch, Engine, EngineError, Keyspace, KeyspaceStatistics, Selection, Statistics, VersionedChange};
 use engine::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use types::{EntryId, Record, RecordKey, RecordKind};
 
@@ -172,28 +171,16 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
-    fn scan(
-        &self,
-        keyspace: Keyspace,
-        kind: RecordKind,
-        after: Option<&[u8]>,
-        limit_records: usize,
-        limit_bytes: usize,
-    ) -> Result<Vec<(Bytes, Record)>, EngineError> {
+    fn select(&self, keyspace: Keyspace, selection: &Selection) -> Result<Vec<(Bytes, Record)>, EngineError> {
         let inner = self.lock();
         let Some(stored) = inner.visible(keyspace) else { return Ok(Vec::new()) };
-        let key = |name: &[u8]| RecordKey { kind, name: Bytes::copy_from_slice(name) };
-        let start = after.map_or(Bound::Included(key(&[])), |name| Bound::Excluded(key(name)));
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        for (key, record) in stored.records.range((start, Bound::Unbounded)).take_while(|(key, _)| key.kind == kind) {
-            if page.len() >= limit_records || (bytes >= limit_bytes && !page.is_empty()) {
-                break;
-            }
-            bytes += key.name.len() + record.value.len();
-            page.push((key.name.clone(), record.clone()));
-        }
-        Ok(page)
+        let Selection { kind, start, end, .. } = selection;
+        let rest = stored.records.range(RecordKey { kind: *kind, name: start.clone() }..);
+        let rows = rest.filter(|(key, _)| key.kind == *kind && end.as_ref().is_none_or(|end| key.name < end));
+        selection.page(rows, |(key, Record { seq, value })| {
+            let value = if selection.names_only { Bytes::new() } else { value.clone() };
+            Ok((key.name.clone(), Record { seq: *seq, value }))
+        })
     }
 
     fn keyspaces(&self) -> Result<Vec<Keyspace>, EngineError> {

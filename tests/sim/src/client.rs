@@ -368,7 +368,7 @@ impl Client {
                 }
             },
             // Only `readers` scan.
-            Answer::Page(_) => return,
+            Answer::Page(_) | Answer::RangeParts(_) => return,
             Answer::Fenced { .. } => return self.hear_fenced(ctx),
             Answer::Error(code) => return self.hear_error(ctx, attempt, code),
         };

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 use types::{
-    Entry, EntryId, Generation, NodeId, PageQuery, PartitionId, Record, RecordKey, RecordKind, Seq, Term, View,
+    Entry, EntryId, Generation, NodeId, PartitionId, RangeQuery, Record, RecordKey, RecordKind, Seq, Term, View,
 };
 
 /// The content of a partition's log. Keeps entries that the replica has trimmed.
@@ -280,15 +280,16 @@ impl Disk {
         &self,
         partition: PartitionId,
         generation: Generation,
-        query: &PageQuery,
+        query: &RangeQuery,
     ) -> (Seq, Vec<(Bytes, Record)>, bool) {
         let Some(kept) = self.live(partition, generation) else { return (Seq(0), Vec::new(), true) };
-        let wanted = |key: &RecordKey| key.kind == query.kind && query.covers(&key.name);
-        let mut records = kept.records.iter().filter(|(key, _)| wanted(key));
+        let mut records =
+            kept.records.iter().filter(|(key, _)| key.kind == query.kind && query.range.contains(&key.name));
         let mut bytes = 0;
         let mut page = Vec::new();
         while page.len() < query.records_max && (bytes < query.bytes_max || page.is_empty()) {
-            let Some((key, record)) = records.next() else { return (kept.applied.seq, page, true) };
+            let next = if query.descending { records.next_back() } else { records.next() };
+            let Some((key, record)) = next else { return (kept.applied.seq, page, true) };
             bytes += key.name.len() + record.value.len();
             page.push((key.name.clone(), record.clone()));
         }

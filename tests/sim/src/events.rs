@@ -237,7 +237,7 @@ pub(crate) enum StateJob {
         partition: PartitionId,
         handle: RequestHandle,
         generation: Generation,
-        query: PageQuery,
+        query: types::RangeQuery,
     },
     Delete {
         partition: PartitionId,

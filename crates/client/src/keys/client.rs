@@ -5,9 +5,11 @@ use crate::keys::outcome::{DeleteOutcome, Found, PutOutcome, Route};
 use crate::keys::request_clock::RequestClock;
 use crate::keys::retry::{Answer, NO_MAP, RetriedRequest, TIMEOUT_MAX};
 use crate::keys::time_limit::TimeLimit;
+use crate::keys::turns::Turns;
 use crate::transport::leaders::Leaders;
 use crate::transport::node_streams::NodeStreams;
 use crate::transport::view_cache::ViewCache;
+use crate::transport::watch_streams::WatchStreams;
 use crate::transport::ways::ROUND_TRIP_MAX;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -104,6 +106,8 @@ struct Inner {
     id: u64,
     requests: AtomicU64,
     clock: RequestClock,
+    turns: Arc<Turns>,
+    watch_streams: WatchStreams,
     /// The tasks that keep the view up to date. They end with the last clone.
     _view_tasks: JoinSet<()>,
 }
@@ -138,6 +142,8 @@ impl Client {
             id: u64::from_ne_bytes(id),
             requests: AtomicU64::new(0),
             clock: RequestClock::default(),
+            turns: Arc::default(),
+            watch_streams: WatchStreams::default(),
             _view_tasks: view_tasks,
         };
         Ok(Client { inner: Arc::new(inner), hides_namespaces: false, limit: TimeLimit::EachRequest })
@@ -351,6 +357,14 @@ impl Client {
 
     pub(crate) fn views(&self) -> &Arc<ViewCache> {
         &self.inner.views
+    }
+
+    pub(crate) fn turns(&self) -> &Arc<Turns> {
+        &self.inner.turns
+    }
+
+    pub(crate) fn watch_streams(&self) -> &WatchStreams {
+        &self.inner.watch_streams
     }
 
     /// The viewleaders of this client's cluster.

@@ -1,9 +1,12 @@
-//! Reads, writes, transactions, scans and watches. Begin with [`client`]; [`retry`] decides what the caller is told.
+//! Reads, writes, transactions, lists, scans and watches. Begin with [`client`]; [`retry`] decides what the caller is told.
 
 pub(crate) mod client;
+pub(crate) mod functions;
 mod heads;
+pub(crate) mod list;
 pub(crate) mod outcome;
 mod prefixes;
+mod ranges;
 mod request_clock;
 pub(crate) mod retry;
 pub(crate) mod scan;
@@ -11,4 +14,5 @@ pub(crate) mod scratch;
 mod time_limit;
 pub(crate) mod transaction;
 pub(crate) mod ttls;
+mod turns;
 pub(crate) mod watch;

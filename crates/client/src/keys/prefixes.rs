@@ -1,6 +1,6 @@
 //! Counts and deletes all keys with a prefix. Neither happens at one instant.
 //!
-//! They need no order, so unlike a scan they read many partitions independently, in full pages.
+//! They need no order, so unlike a scan they read many partitions independently. The first pages take one request for each node.
 
 use crate::error::Error;
 use crate::keys::client::Client;
@@ -9,15 +9,17 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::task::JoinSet;
-use types::limits::PAGE_RECORDS_MAX;
-use types::{Condition, ErrorCode, PageQuery, PartitionId, RecordKind};
-use wire::requests::ExpiredKeys;
+use types::limits::{PAGE_RECORDS_MAX, VALUE_BYTES_MAX};
+use types::{Condition, ErrorCode, PartitionId, RangePart, RangePurpose, RangeQuery};
 
 /// Deletes that are under way at once.
 const DELETES_MAX: usize = 128;
 /// A node reads one page after the other, and the last one must not time out.
 const PAGES_MAX: usize = 64;
 const PAGE_BYTES: usize = 64 << 10;
+/// What the first pages of all partitions have together, and the least that each has.
+const FIRST_RECORDS: usize = 32_768;
+const FIRST_RECORDS_MIN: usize = 8;
 
 impl Client {
     /// How many keys begin with `prefix`.
@@ -25,8 +27,8 @@ impl Client {
     /// # Errors
     /// As [`Client::get`].
     pub async fn count(&self, prefix: impl Into<Bytes>) -> Result<u64, Error> {
-        self.pages_of_keys(prefix.into(), ExpiredKeys::Skip)
-            .try_fold(0, |count, keys| async move { Ok(count + keys.len() as u64) })
+        self.pages_of_keys(prefix.into(), RangePurpose::Count)
+            .try_fold(0, async |count, part| Ok(count + part.count))
             .await
     }
 
@@ -37,8 +39,8 @@ impl Client {
     pub async fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Result<u64, Error> {
         let has_begun = AtomicBool::new(false);
         let keys = self
-            .pages_of_keys(prefix.into(), ExpiredKeys::Delete)
-            .map_ok(|keys| stream::iter(keys).map(Ok))
+            .pages_of_keys(prefix.into(), RangePurpose::Scan)
+            .map_ok(|part| stream::iter(part.page.items).map(|item| Ok(item.name)))
             .try_flatten();
         let deletes = keys.map_ok(|key| {
             has_begun.store(true, Ordering::Relaxed);
@@ -71,33 +73,31 @@ impl Client {
     }
 
     /// Each key once, in no particular order.
-    fn pages_of_keys(&self, prefix: Bytes, expired: ExpiredKeys) -> impl Stream<Item = Result<Vec<Bytes>, Error>> {
-        let partitions = self.view().partition_count.partitions_of_prefix(&prefix);
-        let to_read: Vec<(PartitionId, Bytes)> = partitions.map(|partition| (partition, Bytes::new())).collect();
+    fn pages_of_keys(&self, prefix: Bytes, purpose: RangePurpose) -> impl Stream<Item = Result<RangePart, Error>> {
+        let partitions: Vec<PartitionId> = self.view().partition_count.partitions_of_prefix(&prefix).collect();
+        let mut query = RangeQuery::new(self.range_of(prefix), purpose);
+        // The keys of a count stay at the node.
+        (query.names_only, query.bytes_max) =
+            (true, if purpose == RangePurpose::Count { VALUE_BYTES_MAX } else { PAGE_BYTES });
+        let mut first = query.clone();
+        first.records_max = (FIRST_RECORDS / partitions.len()).clamp(FIRST_RECORDS_MIN, PAGE_RECORDS_MAX);
         // Tasks, so that their answers are taken in time while the caller is busy.
-        let reading = (self.while_progressing(), prefix, to_read, JoinSet::new());
-        stream::try_unfold(reading, move |(client, prefix, mut to_read, mut requests)| async move {
+        let reading = (self.while_progressing(), query, vec![(first, partitions)], JoinSet::new());
+        let pages = stream::try_unfold(reading, |(client, query, mut to_read, mut requests)| async move {
             while requests.len() < PAGES_MAX
-                && let Some((partition, after)) = to_read.pop()
+                && let Some((query, partitions)) = to_read.pop()
             {
-                let (client, query) = (client.clone(), keys_after(prefix.clone(), after));
-                requests.spawn(async move { (partition, client.page_with(partition, query, expired).await) });
+                let client = client.clone();
+                requests.spawn(async move { client.read_partitions(&query, &partitions).await });
             }
             let Some(answer) = requests.join_next().await else { return Ok(None) };
             let ended =
                 |error| Error::NotDone { code: ErrorCode::Internal, message: format!("a page was not read: {error}") };
-            let (partition, page) = answer.map_err(ended)?;
-            let mut page = page?;
-            if client.hides_namespaces {
-                page.hide_namespaces(&prefix);
-            }
-            to_read.extend(page.resume.map(|after| (partition, after)));
-            Ok(Some((page.items.into_iter().map(|item| item.name).collect(), (client, prefix, to_read, requests))))
-        })
+            let parts = answer.map_err(ended)??;
+            let next = |part: &RangePart| Some((query.continued(part.page.resume.as_ref()?), vec![part.partition]));
+            to_read.extend(parts.iter().filter_map(next));
+            Ok(Some((stream::iter(parts).map(Ok), (client, query, to_read, requests))))
+        });
+        pages.try_flatten()
     }
-}
-
-fn keys_after(prefix: Bytes, after: Bytes) -> PageQuery {
-    let (records_max, bytes_max) = (PAGE_RECORDS_MAX, PAGE_BYTES);
-    PageQuery { kind: RecordKind::User, prefix, after, records_max, bytes_max, names_only: true, with_lifetimes: false }
 }

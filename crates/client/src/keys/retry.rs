@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use types::{
-    Condition, Epoch, ErrorCode, FencingToken, NodeId, OperationResult, Page, PartitionId, Seq, Stamp, Term,
+    Condition, Epoch, ErrorCode, FencingToken, NodeId, OperationResult, Page, PartitionId, RangePart, Seq, Stamp, Term,
     Transaction, TransactionOperation,
 };
 use wire::requests::ClientOperation;
@@ -40,6 +40,7 @@ pub(crate) enum Answer {
     Written(Written),
     Found(Found),
     Page(Page),
+    RangeParts(Vec<RangePart>),
     NotFound,
     ConditionFailed(Option<Seq>),
     Transacted(Transacted),
@@ -185,7 +186,7 @@ impl<'a> RetriedRequest<'a> {
 
     /// Sends the next attempt. Returns `None` if the view knows no node for it.
     fn send(&mut self, now: Instant) -> Option<(oneshot::Receiver<Reply>, Option<PendingReceipt>)> {
-        let is_page = matches!(self.operation, ClientOperation::Scan(..));
+        let is_page = matches!(self.operation, ClientOperation::Scan(..) | ClientOperation::ReadRange(_));
         let factor = if is_page { PAGE_TIME_FACTOR } else { self.operation.time_factor() };
         let patience = Some(ATTEMPT_TIMEOUT_MIN.saturating_mul(factor << self.timeouts.min(10)));
         let deadline = if self.limit.may_move() { now + TIMEOUT_MAX } else { self.deadline() };
@@ -229,12 +230,15 @@ impl<'a> RetriedRequest<'a> {
                 return self.handle_transacted(transacted, NodeId(response.node));
             }
             (Some(Wire::Collected(collected)), ClientOperation::Collect(_)) => return self.handle_collected(collected),
+            (Some(Wire::RangeParts(wire)), ClientOperation::ReadRange(_)) => {
+                return Ok(Next::Return(Answer::RangeParts(wire.parts.into_iter().map(Into::into).collect())));
+            }
             (Some(Wire::Fenced(fenced)), ClientOperation::Transact(..)) => {
                 return Ok(Next::Return(Answer::Fenced(FencingToken(fenced.newest))));
             }
             (result, _) => result,
         };
-        let single_key = !matches!(self.operation, ClientOperation::Transact(..) | ClientOperation::Collect(_));
+        let single_key = mutation || matches!(self.operation, ClientOperation::Get(_) | ClientOperation::Scan(..));
         match (result, mutation) {
             (Some(Wire::Written(written)), true) => Ok(Next::Return(Answer::Written(Written {
                 version: Seq(written.version),
@@ -287,7 +291,8 @@ impl<'a> RetriedRequest<'a> {
             self.failure(ErrorCode::Internal, format!("a node gave a malformed answer: {malformed}"))
         })?;
         let transacted = Transacted { succeeded, results, durable_on, term: Term(term), node };
-        let fails_for_good = matches!(&self.operation, ClientOperation::Transact(asked, ..) if is_failure_final(asked));
+        let fails_for_good = matches!(&self.operation, ClientOperation::Transact(asked, ..) if is_failure_final(asked))
+            && self.operation.ranges().is_empty();
         // P71 (settled retries).
         if logged || transacted.has_changed_something() || (!succeeded && fails_for_good) {
             Ok(Next::Return(Answer::Transacted(transacted)))

@@ -2,10 +2,12 @@
 //!
 //! Keys are hashed to partitions, so every partition has keys from the whole range. The client reads each partition in
 //! pages and merges them. A page comes from the partition's primary, with the same retries as any request, so a
-//! partition that moves meanwhile costs no more than a retry.
+//! partition that moves meanwhile costs no more than a retry. The first pages take one request for each node, and a short scan
+//! needs no others.
 //!
 //! A scan includes every key that was acknowledged before it began and not deleted since. Changes made during the scan
 //! may be included or not. Each page is consistent, but the whole result is not a snapshot of the cluster.
+//! [`Client::list`] is one.
 //!
 //! # Memory
 //!
@@ -19,17 +21,19 @@
 
 use crate::error::Error;
 use crate::keys::client::Client;
+use crate::keys::ranges::share_of;
 use bytes::Bytes;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use tokio::task::JoinSet;
 use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX, VALUE_BYTES_MAX};
-use types::{ErrorCode, Lifetime, Page, PageItem, PageQuery, PartitionId, RecordKind, Seq};
+use types::{ErrorCode, Lifetime, Page, PageItem, PageQuery, PartitionId, RangePart, RangeQuery, RecordKind, Seq};
 
 /// How many pages are requested at a time. A node reads one after the other, and the last one must not time out.
 const REQUESTS_MAX: usize = 32;
-/// The first key is known when every partition has answered. So first pages are short, and later ones grow.
-const FIRST_PAGE_RECORDS: usize = 8;
+/// The first key is known when every partition has answered. So the first pages are for about this many keys in all,
+/// and later ones grow.
+const FIRST_RECORDS: usize = 512;
 const PAGE_GROWTH: usize = 8;
 const PAGE_BYTES_MIN: usize = 256;
 /// The nodes look up each lifetime, which delays other requests.
@@ -78,6 +82,13 @@ pub struct ScanItem {
     pub lifetime: Option<Lifetime>,
 }
 
+impl ScanItem {
+    pub(crate) fn of(item: PageItem) -> ScanItem {
+        let PageItem { name: key, seq: version, value, lifetime } = item;
+        ScanItem { key, value: value.unwrap_or_default(), version, lifetime }
+    }
+}
+
 /// A running scan. Call [`Scan::next`] until it returns `None`.
 pub struct Scan {
     client: Client,
@@ -93,6 +104,8 @@ pub struct Scan {
     to_request: VecDeque<usize>,
     /// Tasks, so that their answers are taken in time while the caller is busy.
     requests: JoinSet<PageResult>,
+    /// `None` once the first pages are here.
+    first_pages: Option<JoinSet<Result<Vec<RangePart>, Error>>>,
     /// The next item; its value may still have to be fetched.
     next: Option<PageItem>,
 }
@@ -103,7 +116,7 @@ type PageResult = (usize, Bytes, Result<Page, Error>);
 #[derive(Debug)]
 struct PartitionPages {
     id: PartitionId,
-    /// For the next page.
+    /// Of the last page.
     records_max: usize,
     items: VecDeque<PageItem>,
     /// The next page is requested when only this many items are left.
@@ -114,18 +127,19 @@ struct PartitionPages {
 }
 
 impl Client {
-    /// Scans all keys with a prefix, in byte order. Nothing is requested before the first [`Scan::next`].
+    /// Scans all keys with a prefix, in byte order. It is no snapshot: see [`Client::list`]. Nothing is requested before the first [`Scan::next`].
     pub fn scan(&self, options: ScanOptions) -> Scan {
         let ids: Vec<_> = self.view().partition_count.partitions_of_prefix(&options.prefix).collect();
         let count = ids.len();
         let page_bytes = (options.memory_bytes_max / 2 / count).clamp(PAGE_BYTES_MIN, PAGE_BYTES_DEFAULT);
-        let resume = Some(options.after.clone());
+        let wanted = options.limit.map_or(FIRST_RECORDS, |limit| limit.min(FIRST_RECORDS as u64) as usize);
+        let records_max = share_of(wanted, count);
         let partition = |id| PartitionPages {
             id,
-            records_max: FIRST_PAGE_RECORDS,
+            records_max,
             items: VecDeque::new(),
             refill_at: 0,
-            resume: resume.clone(),
+            resume: None,
             is_finished: false,
         };
         Scan {
@@ -136,7 +150,8 @@ impl Client {
             partitions: ids.into_iter().map(partition).collect(),
             heads: BinaryHeap::new(),
             missing: count,
-            to_request: (0..count).collect(),
+            to_request: VecDeque::new(),
+            first_pages: Some(JoinSet::new()),
             requests: JoinSet::new(),
             next: None,
         }
@@ -161,6 +176,7 @@ impl Scan {
                     return Ok(item);
                 }
             }
+            self.read_first_pages().await?;
             self.request_pages();
             if self.missing > 0 {
                 self.receive_page().await?;
@@ -189,7 +205,7 @@ impl Scan {
     /// Fetches the item's value if it did not fit into the page. Returns `None` if the key was deleted meanwhile.
     async fn with_value(&mut self, item: PageItem) -> Result<Option<ScanItem>, Error> {
         if item.value.is_some() || self.options.keys_only {
-            return Ok(Some(scan_item(item)));
+            return Ok(Some(ScanItem::of(item)));
         }
         // A page with this key alone. Unlike a read, it also tells the lifetime.
         let query = PageQuery {
@@ -200,7 +216,7 @@ impl Scan {
         };
         let partition = self.client.view().partition_of(&item.name);
         let page = self.client.page(partition, query).await?;
-        Ok(page.items.into_iter().find(|found| found.name == item.name).map(scan_item))
+        Ok(page.items.into_iter().find(|found| found.name == item.name).map(ScanItem::of))
     }
 
     fn query(&self, after: Bytes) -> PageQuery {
@@ -217,6 +233,24 @@ impl Scan {
         }
     }
 
+    async fn read_first_pages(&mut self) -> Result<(), Error> {
+        if self.first_pages.is_none() {
+            return Ok(());
+        }
+        let mut query = RangeQuery::from(self.query(self.options.after.clone()));
+        query.records_max = query.records_max.min(self.partitions[0].records_max);
+        let (client, ids) = (self.client.clone(), Vec::from_iter(self.partitions.iter().map(|pages| pages.id)));
+        let (first, request) = (ids[0], self.first_pages.get_or_insert_default());
+        if request.is_empty() {
+            request.spawn(async move { client.read_partitions(&query, &ids).await });
+        }
+        for part in request.join_next().await.and_then(Result::ok).ok_or_else(never_requested)?? {
+            self.add_page((part.partition.0 - first.0) as usize, part.page);
+        }
+        self.first_pages = None;
+        Ok(())
+    }
+
     fn request_pages(&mut self) {
         while self.requests.len() < REQUESTS_MAX
             && let Some(index) = self.to_request.pop_front()
@@ -224,8 +258,8 @@ impl Scan {
             let Some(after) = self.partitions[index].resume.take() else { continue };
             let mut query = self.query(after.clone());
             let pages = &mut self.partitions[index];
-            query.records_max = query.records_max.min(pages.records_max);
-            pages.records_max = query.records_max * PAGE_GROWTH;
+            query.records_max = query.records_max.min(pages.records_max * PAGE_GROWTH);
+            pages.records_max = query.records_max;
             let (client, partition) = (self.client.clone(), pages.id);
             let page = async move { (index, after, client.page(partition, query).await) };
             self.requests.spawn(page);
@@ -233,19 +267,17 @@ impl Scan {
     }
 
     async fn receive_page(&mut self) -> Result<(), Error> {
-        let Some(Ok((index, after, page))) = self.requests.join_next().await else {
-            let message = "a scan waits for a page that was never requested; this is a bug".to_owned();
-            return Err(Error::NotDone { code: ErrorCode::Internal, message });
-        };
+        let (index, after, page) = self.requests.join_next().await.and_then(Result::ok).ok_or_else(never_requested)?;
+        if page.is_err() {
+            self.partitions[index].resume = Some(after);
+            self.to_request.push_front(index);
+        }
+        self.add_page(index, page?);
+        Ok(())
+    }
+
+    fn add_page(&mut self, index: usize, mut page: Page) {
         let partition = &mut self.partitions[index];
-        let mut page = match page {
-            Ok(page) => page,
-            Err(error) => {
-                partition.resume = Some(after);
-                self.to_request.push_front(index);
-                return Err(error);
-            }
-        };
         if self.client.hides_namespaces {
             page.hide_namespaces(&self.options.prefix);
         }
@@ -264,11 +296,10 @@ impl Scan {
             None => self.to_request.push_front(index),
             Some(_) => {}
         }
-        Ok(())
     }
 }
 
-fn scan_item(item: PageItem) -> ScanItem {
-    let PageItem { name: key, seq: version, value, lifetime } = item;
-    ScanItem { key, value: value.unwrap_or_default(), version, lifetime }
+fn never_requested() -> Error {
+    let message = "a scan waits for a page that was never requested; this is a bug".to_owned();
+    Error::NotDone { code: ErrorCode::Internal, message }
 }

@@ -1,8 +1,7 @@
 //! Transactions: several keys change together, or none does.
 //!
 //! [`Client::transaction`] builds a transaction, and [`Client::transact_all_or_nothing`] executes one.
-//! [`Client::update`] is for
-//! changes that depend on the current values.
+//! [`Client::run_transaction`] is for changes that depend on the current values.
 //!
 //! A transaction that conflicts with another one is repeated under the same request ID until its time is up. Then it is
 //! *not done*.
@@ -18,18 +17,14 @@ use crate::keys::retry::Answer;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::time::Instant;
 use types::{
-    Condition, Edit, ErrorCode, Fence, FencingToken, Lifetime, NewLifetime, NodeId, OnFailure, OperationResult,
-    PartitionId, Record, Seq, Term, Transaction, TransactionOperation,
+    Condition, Edit, Fence, FencingToken, Lifetime, ListedRange, NewLifetime, NodeId, OnFailure, OperationResult,
+    PartitionId, Record, Seq, Stamp, Term, Transaction, TransactionOperation,
 };
-use wire::Backoff;
 use wire::requests::{ClientOperation, LogOutcome};
 
 /// How often keys are read without locks before the client falls back to locks.
 const UNLOCKED_READS_MAX: usize = 5;
-/// The pauses after an update that lost against another one. The client sleeps for a random part of each.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
 /// Builds a transaction. Steps are executed if all conditions hold. Steps after [`TransactionBuilder::otherwise`] are
 /// executed if one does not.
@@ -140,9 +135,8 @@ impl Client {
     /// As [`Client::transact`]; [`Error::Invalid`] if an edit can't be applied, such as an increment of a text. Storage nodes
     /// of version 0.2 refuse all such transactions that have edits.
     pub async fn transact_all_or_nothing(&self, transaction: Transaction) -> Result<Transacted, Error> {
-        let is_edit = |step: &TransactionOperation| matches!(step, TransactionOperation::Edit { .. });
-        let may_fail = transaction.then.iter().chain(&transaction.otherwise).any(is_edit);
-        self.execute(transaction, if may_fail { OnFailure::Cancel } else { OnFailure::Continue }).await
+        let on_failure = all_or_nothing(&transaction);
+        self.execute(transaction, on_failure, Vec::new(), None).await
     }
 
     /// Executes one branch of a transaction at one instant. An edit that can't be applied has the result
@@ -150,35 +144,39 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Invalid`] if it exceeds a limit; [`Error::NotBootstrapped`]; [`Error::NotDone`], with
-    /// [`ErrorCode::Conflict`] if other transactions were in the way until the time was up; [`Error::Unknown`];
+    /// [`ErrorCode::Conflict`](types::ErrorCode::Conflict) if other transactions were in the way until the time was up; [`Error::Unknown`];
     /// [`Error::Fenced`].
     pub async fn transact(&self, transaction: Transaction) -> Result<Transacted, Error> {
-        self.execute(transaction, OnFailure::Continue).await
+        self.execute(transaction, OnFailure::Continue, Vec::new(), None).await
     }
 
-    async fn execute(&self, transaction: Transaction, on_failure: OnFailure) -> Result<Transacted, Error> {
+    /// It is one more condition that the ranges are unchanged. With the `stamp` of an earlier request, it counts as that old.
+    pub(crate) async fn execute(
+        &self,
+        transaction: Transaction,
+        on_failure: OnFailure,
+        ranges: Vec<ListedRange>,
+        stamp: Option<Stamp>,
+    ) -> Result<Transacted, Error> {
         transaction.check().map_err(|error| Error::Invalid(error.to_string()))?;
         let count = self.view().partition_count;
         let home = transaction.first_key().map(|key| count.partition_of(key));
         let is_get = |step: &TransactionOperation| matches!(step, TransactionOperation::Get { .. });
-        if transaction.then.iter().chain(&transaction.otherwise).all(is_get)
+        let needs_no_locks = transaction.then.iter().chain(&transaction.otherwise).all(is_get)
             && transaction.fence.is_none()
-            && transaction.keys().any(|key| Some(count.partition_of(key)) != home)
+            && ranges.is_empty()
+            && transaction.keys().any(|key| Some(count.partition_of(key)) != home);
+        let client = needs_no_locks.then(|| self.with_one_deadline());
+        if let Some(client) = &client
+            && let Some(outcome) = client.read_without_locks(&transaction).await?
         {
-            let client = self.with_one_deadline();
-            return match client.read_without_locks(&transaction).await? {
-                Some(outcome) => Ok(outcome),
-                None => client.send_transaction(transaction, on_failure).await,
-            };
+            return Ok(outcome);
         }
-        self.send_transaction(transaction, on_failure).await
-    }
-
-    async fn send_transaction(&self, transaction: Transaction, on_failure: OnFailure) -> Result<Transacted, Error> {
         let token = transaction.fence.as_ref().map_or(FencingToken(0), |fence| fence.token);
-        let (id, stamp) = self.new_request_id();
-        let operation = ClientOperation::Transact(Box::new(transaction), on_failure, LogOutcome::IfChanged, id, stamp);
-        match self.request(operation).await? {
+        let (id, now) = self.new_request_id();
+        let (transaction, stamp) = (Box::new(transaction), stamp.unwrap_or(now));
+        let operation = ClientOperation::Transact(transaction, on_failure, LogOutcome::IfChanged, ranges, id, stamp);
+        match client.as_ref().unwrap_or(self).request(operation).await? {
             Answer::Transacted(outcome) => Ok(outcome),
             Answer::Fenced(newest) => Err(Error::Fenced { token, newest }),
             other => Err(other.mismatch()),
@@ -231,6 +229,12 @@ impl Client {
         keys: &[Bytes],
         fence: Option<Fence>,
     ) -> Result<Vec<Option<Found>>, Error> {
+        let count = self.view().partition_count;
+        if let (None, Some((first, others))) = (&fence, keys.split_first())
+            && others.iter().all(|key| count.partition_of(key) == count.partition_of(first))
+        {
+            return self.read_each(keys).await;
+        }
         let then = keys.iter().map(|key| TransactionOperation::Get { key: key.clone() }).collect();
         let outcome = self.transact(Transaction { then, fence, ..Transaction::default() }).await?;
         let found = |result| match result {
@@ -240,58 +244,44 @@ impl Client {
         Ok(outcome.results.into_iter().map(found).collect())
     }
 
-    /// Reads `keys`, asks `compute` what to do with their values, and does it if no key has changed since. If one has,
-    /// it starts over, until the time is up. Returns `None` if `compute` does, which means that there is nothing to do.
-    ///
-    /// # Errors
-    /// As [`Client::transact`]; [`Error::NotDone`] with [`ErrorCode::Conflict`] if the keys changed every time.
-    pub async fn update(
-        &self,
-        keys: &[Bytes],
-        mut compute: impl FnMut(&[Option<Found>]) -> Option<Vec<TransactionOperation>>,
-    ) -> Result<Option<Transacted>, Error> {
-        let deadline = Instant::now() + self.timeout();
-        let mut backoff = BACKOFF;
-        let mut attempts = 0u32;
-        loop {
-            let found = self.read_together(keys).await?;
-            let Some(then) = compute(&found) else { return Ok(None) };
-            let unchanged = |found: &Option<Found>| match found {
-                Some(found) => Condition::Version(found.version),
-                None => Condition::Absent,
-            };
-            let conditions = keys.iter().cloned().zip(found.iter().map(unchanged)).collect();
-            let outcome = self.transact(Transaction { conditions, then, ..Transaction::default() }).await?;
-            if outcome.succeeded {
-                return Ok(Some(outcome));
-            }
-            attempts += 1;
-            let pause = backoff.next_pause();
-            if Instant::now() + pause >= deadline {
-                let message = format!("other writes changed the keys during each of {attempts} attempts");
-                return Err(Error::NotDone { code: ErrorCode::Conflict, message });
-            }
-            tokio::time::sleep(pause.mul_f64(self.views().random())).await;
+    /// Reads the keys of each partition at one instant. The results have the order of `keys`.
+    pub(crate) async fn read_each(&self, keys: &[Bytes]) -> Result<Vec<Option<Found>>, Error> {
+        let then = keys.iter().map(|key| TransactionOperation::Get { key: key.clone() }).collect();
+        let transaction = Transaction { then, ..Transaction::default() };
+        transaction.check().map_err(|error| Error::Invalid(error.to_string()))?;
+        let by_partition = self.keys_by_partition(&transaction);
+        let collected = self.collect(&by_partition).await?;
+        let by_key: BTreeMap<_, _> = by_partition.values().flatten().zip(collected.into_iter().flatten()).collect();
+        let found =
+            |key| if let Some(CollectedKey::Found(found)) = by_key.get(key) { Some(found.clone()) } else { None };
+        Ok(keys.iter().map(found).collect())
+    }
+
+    fn keys_by_partition(&self, transaction: &Transaction) -> BTreeMap<PartitionId, Vec<Bytes>> {
+        let (count, mut by_partition) = (self.view().partition_count, BTreeMap::<_, Vec<_>>::new());
+        for key in BTreeSet::from_iter(transaction.keys()) {
+            by_partition.entry(count.partition_of(key)).or_default().push(key.clone());
         }
+        by_partition
+    }
+
+    async fn collect(&self, by_partition: &BTreeMap<PartitionId, Vec<Bytes>>) -> Result<Vec<Vec<CollectedKey>>, Error> {
+        let reads = by_partition.values().map(|keys| async move {
+            match self.request(ClientOperation::Collect(keys.clone())).await? {
+                Answer::Collected(found) if found.len() == keys.len() => Ok(found),
+                other => Err(other.mismatch()),
+            }
+        });
+        futures::future::try_join_all(reads).await
     }
 
     /// Executes a read-only transaction by reading all keys twice. Returns `None` if they keep changing.
     async fn read_without_locks(&self, transaction: &Transaction) -> Result<Option<Transacted>, Error> {
-        let count = self.view().partition_count;
-        let mut by_partition: BTreeMap<PartitionId, Vec<Bytes>> = BTreeMap::new();
-        for key in BTreeSet::from_iter(transaction.keys()) {
-            by_partition.entry(count.partition_of(key)).or_default().push(key.clone());
-        }
+        let by_partition = self.keys_by_partition(transaction);
         let mut previous: Option<Vec<Vec<CollectedKey>>> = None;
         for _ in 0..UNLOCKED_READS_MAX {
-            let reads = by_partition.values().map(|keys| async move {
-                match self.request(ClientOperation::Collect(keys.clone())).await? {
-                    Answer::Collected(found) if found.len() == keys.len() => Ok(found),
-                    other => Err(other.mismatch()),
-                }
-            });
             // All partitions must answer before the next round of reads begins.
-            let found = futures::future::try_join_all(reads).await?;
+            let found = self.collect(&by_partition).await?;
             let is_comparable = |key: &CollectedKey| !matches!(key, CollectedKey::Absent(None));
             if previous.as_ref() == Some(&found) && found.iter().flatten().all(is_comparable) {
                 let by_key = by_partition.values().flatten().zip(found.into_iter().flatten()).collect();
@@ -300,6 +290,16 @@ impl Client {
             previous = Some(found);
         }
         Ok(None)
+    }
+}
+
+/// Only edits can fail, so other transactions also work with nodes of version 0.2.
+pub(crate) fn all_or_nothing(transaction: &Transaction) -> OnFailure {
+    let is_edit = |step: &TransactionOperation| matches!(step, TransactionOperation::Edit { .. });
+    if transaction.then.iter().chain(&transaction.otherwise).any(is_edit) {
+        OnFailure::Cancel
+    } else {
+        OnFailure::Continue
     }
 }
 

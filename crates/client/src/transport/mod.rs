@@ -14,4 +14,5 @@ pub(crate) mod routes;
 pub(crate) mod server_list;
 mod transit;
 pub(crate) mod view_cache;
+pub(crate) mod watch_streams;
 pub(crate) mod ways;

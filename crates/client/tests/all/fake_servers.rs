@@ -312,6 +312,7 @@ struct FakeNode {
 impl v1::kv_server::Kv for FakeNode {
     type StreamStream = Boxed<v1::ResponseBatch>;
     type WatchStream = Boxed<v1::WatchBatch>;
+    type WatchManyStream = Boxed<v1::WatchBatch>;
 
     async fn stream(
         &self,
@@ -355,6 +356,10 @@ impl v1::kv_server::Kv for FakeNode {
     }
 
     /// Reports its position without a pause, and never that it is no longer the primary.
+    async fn watch_many(&self, _: Request<Streaming<v1::WatchOrder>>) -> Result<Response<Self::WatchStream>, Status> {
+        Err(Status::unimplemented("this node watches like one of version 0.6"))
+    }
+
     async fn watch(
         &self,
         request: Request<Streaming<v1::WatchRequest>>,
@@ -421,7 +426,10 @@ pub(crate) fn id_of(request: &v1::Request) -> v1::RequestId {
         Operation::Put(put) => put.request.unwrap(),
         Operation::Delete(delete) => delete.request.unwrap(),
         Operation::Transact(transact) | Operation::TransactAllOrNothing(transact) => transact.request.unwrap(),
-        Operation::Get(_) | Operation::Collect(_) | Operation::Scan(_) => panic!("reads have no request ID"),
+        Operation::Get(_) | Operation::Collect(_) | Operation::Scan(_) | Operation::ReadRange(_) => {
+            panic!("reads have no request ID")
+        }
+        Operation::TransactWithRanges(_) => panic!("no test here lists in a transaction"),
     }
 }
 

@@ -27,7 +27,7 @@ mod write;
 pub use store::RedbEngine;
 
 use crate::keyspace_header::{self, KeyspaceHeader};
-use crate::prefix_range::end_of;
+use crate::selection::Selection;
 use crate::store_directory::{Contents, StoreDirectory, StoreFormat};
 use crate::store_failure::{StoreFailure, write_panicked};
 use crate::{ApplyBatch, Engine, EngineError, EngineKind, EngineOptions, Keyspace, Statistics, VerifyStep};
@@ -38,12 +38,11 @@ use failure::{redb_error, unknown_row};
 use layout::StoredRecord;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError, RwLock};
 use store::{KEYSPACES, PARTS, RECORDS};
-use types::{EntryId, Record, RecordKey, RecordKind, Seq};
+use types::{EntryId, Record, RecordKey, Seq};
 
 static FORMAT: StoreFormat =
     StoreFormat { engine: EngineKind::Redb, names: &["ringleader engine redb 1"], files: &["pages", "checksums"] };
@@ -147,33 +146,20 @@ impl Snapshot {
         Ok(Snapshot { records: transaction.open_table(RECORDS)?, transaction })
     }
 
-    /// See [`Engine::scan`].
-    fn scan(
-        &self,
-        keyspace: Keyspace,
-        kind: RecordKind,
-        after: Option<&[u8]>,
-        limit_records: usize,
-        limit_bytes: usize,
-    ) -> Result<Vec<(Bytes, Record)>, Error> {
-        let prefix = layout::record_key(keyspace, kind, &[]);
-        let end = end_of(&prefix);
-        let start = match after {
-            None => Bound::Included(prefix),
-            Some(name) => Bound::Excluded([&prefix, name].concat()),
-        };
-        let mut rows = self.records.range((start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice)))?;
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        while page.len() < limit_records && (bytes < limit_bytes || page.is_empty()) {
-            let Some(row) = rows.next() else { break };
+    /// See [`Engine::select`].
+    fn select(&self, keyspace: Keyspace, selection: &Selection) -> Result<Vec<(Bytes, Record)>, Error> {
+        let prefix = layout::record_key(keyspace, selection.kind, &[]);
+        let Some((start, end)) = selection.stored_bounds(&prefix) else { return Ok(Vec::new()) };
+        let rows = self.records.range((start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice)))?;
+        selection.page(rows, |row| {
             let (record_key, row) = row?;
-            let record = self.record(record_key.value(), row.value())?;
-            let name = layout::record_name(record_key.value());
-            bytes += name.len() + record.value.len();
-            page.push((Bytes::copy_from_slice(name), record));
-        }
-        Ok(page)
+            let (record_key, row) = (record_key.value(), row.value());
+            let record = match StoredRecord::decode(row) {
+                Some(stored) if selection.names_only => Record { seq: stored.seq, value: Bytes::new() },
+                _ => self.record(record_key, row)?,
+            };
+            Ok((Bytes::copy_from_slice(layout::record_name(record_key)), record))
+        })
     }
 
     fn record(&self, record_key: &[u8], row: &[u8]) -> Result<Record, Error> {
@@ -229,18 +215,11 @@ impl Engine for RedbEngine {
         self.load_records(keyspace, &records, through)
     }
 
-    fn scan(
-        &self,
-        keyspace: Keyspace,
-        kind: RecordKind,
-        after: Option<&[u8]>,
-        limit_records: usize,
-        limit_bytes: usize,
-    ) -> Result<Vec<(Bytes, Record)>, EngineError> {
+    fn select(&self, keyspace: Keyspace, selection: &Selection) -> Result<Vec<(Bytes, Record)>, EngineError> {
         if self.header(keyspace)?.is_none() {
             return Ok(Vec::new());
         }
-        self.read(|snapshot| snapshot.scan(keyspace, kind, after, limit_records, limit_bytes))
+        self.read(|snapshot| snapshot.select(keyspace, selection))
     }
 
     fn keyspaces(&self) -> Result<Vec<Keyspace>, EngineError> {

@@ -5,6 +5,7 @@ use super::failure::redb_error;
 use super::store::{KEYSPACES, PARTS, RECORDS, Rows};
 use super::{RedbEngine, Snapshot, read_headers};
 use crate::rebuild::{PAGE_BYTES, PAGE_RECORDS, rebuild};
+use crate::selection::Selection;
 use crate::store_failure::write_panicked;
 use crate::{EngineError, Keyspace, VerifyStep};
 use ::redb::{Error, ReadOnlyDatabase, ReadableDatabase, ReadableTable};
@@ -65,7 +66,8 @@ impl RedbEngine {
         rebuild(headers, self.directory.path(), RedbEngine::open, |keyspace, kind, after| {
             let mut scan = || {
                 let database = working.take().map_or_else(open, Ok)?;
-                let page = Snapshot::take(&database)?.scan(keyspace, kind, after, PAGE_RECORDS, PAGE_BYTES)?;
+                let page = Snapshot::take(&database)?
+                    .select(keyspace, &Selection::after(kind, after, PAGE_RECORDS, PAGE_BYTES))?;
                 working = Some(database);
                 Ok(page)
             };

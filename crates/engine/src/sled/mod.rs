@@ -59,7 +59,7 @@ mod watchdog;
 mod write;
 
 use crate::keyspace_header::KeyspaceHeader;
-use crate::prefix_range::end_of;
+use crate::selection::Selection;
 use crate::store_directory::Contents;
 use crate::store_failure::{StoreFailure, write_panicked};
 use crate::{ApplyBatch, Disk, Engine, EngineError, EngineOptions, Keyspace, Statistics, VerifyStep, rebuild};
@@ -75,7 +75,6 @@ use layout::{StoredRecord, StoredValue};
 use recovery::open_sled;
 use std::fmt;
 use std::fs::File;
-use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLockReadGuard};
 use types::{EntryId, Record, RecordKey, RecordKind, Seq};
@@ -202,34 +201,23 @@ impl SledEngine {
         read(&decoded).map(Some)
     }
 
-    /// See [`Engine::scan`]. Nothing may be written meanwhile.
-    fn page(
-        &self,
-        keyspace: Keyspace,
-        kind: RecordKind,
-        after: Option<&[u8]>,
-        limit_records: usize,
-        limit_bytes: usize,
-    ) -> Result<Vec<(Bytes, Record)>, EngineError> {
-        let prefix = layout::records_prefix(keyspace, kind);
-        let start = match after {
-            None => Bound::Included(prefix.clone()),
-            Some(name) => Bound::Excluded([&prefix, name].concat()),
+    /// See [`Engine::select`]. Nothing may be written meanwhile.
+    fn page(&self, keyspace: Keyspace, selection: &Selection) -> Result<Vec<(Bytes, Record)>, EngineError> {
+        let kind = selection.kind;
+        let Some(bounds) = selection.stored_bounds(&layout::records_prefix(keyspace, kind)) else {
+            return Ok(Vec::new());
         };
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        let mut items = self.db.range((start, end_of(&prefix)));
-        while page.len() < limit_records && (bytes < limit_bytes || page.is_empty()) {
-            let Some(item) = items.next() else { break };
+        selection.page(self.db.range(bounds), |item| {
             let (stored_key, stored) = item.map_err(|error| self.read_error(keyspace, error))?;
             let name = layout::record_name(&stored_key);
             let decoded = StoredRecord::decode(&stored_key, &stored)
                 .map_err(|what| corrupt_record(keyspace, (kind, name), what))?;
-            let record = self.record(keyspace, (kind, name), &decoded)?;
-            bytes += name.len() + record.value.len();
-            page.push((Bytes::copy_from_slice(name), record));
-        }
-        Ok(page)
+            let record = match selection.names_only {
+                true => Record { seq: decoded.seq, value: Bytes::new() },
+                false => self.record(keyspace, (kind, name), &decoded)?,
+            };
+            Ok((Bytes::copy_from_slice(name), record))
+        })
     }
 
     fn record(
@@ -274,16 +262,9 @@ impl Engine for SledEngine {
         Ok(())
     }
 
-    fn scan(
-        &self,
-        keyspace: Keyspace,
-        kind: RecordKind,
-        after: Option<&[u8]>,
-        limit_records: usize,
-        limit_bytes: usize,
-    ) -> Result<Vec<(Bytes, Record)>, EngineError> {
+    fn select(&self, keyspace: Keyspace, selection: &Selection) -> Result<Vec<(Bytes, Record)>, EngineError> {
         let Some((_reading, _)) = self.reading(keyspace)? else { return Ok(Vec::new()) };
-        self.page(keyspace, kind, after, limit_records, limit_bytes)
+        self.page(keyspace, selection)
     }
 
     fn keyspaces(&self) -> Result<Vec<Keyspace>, EngineError> {
@@ -323,7 +304,7 @@ impl Engine for SledEngine {
             KeyspaceState::HeaderMissing => (*keyspace, None),
         });
         rebuild::rebuild(headers, self.directory(), SledEngine::open, |keyspace, kind, after| {
-            self.page(keyspace, kind, after, rebuild::PAGE_RECORDS, rebuild::PAGE_BYTES)
+            self.page(keyspace, &Selection::after(kind, after, rebuild::PAGE_RECORDS, rebuild::PAGE_BYTES))
         })
     }
 

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use doubles::MemoryEngine;
-use engine::{ApplyBatch, CachedEngine, Engine, EngineError, Keyspace, Statistics, VersionedChange};
+use engine::{ApplyBatch, CachedEngine, Engine, EngineError, Keyspace, Selection, Statistics, VersionedChange};
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use types::{EntryId, Generation, PartitionId, Record, RecordKey, RecordKind, Seq, Term};
+use types::{EntryId, Generation, PartitionId, Record, RecordKey, Seq, Term};
 
 const KEYSPACE: Keyspace = Keyspace { partition: PartitionId(1), generation: Generation(1) };
 
@@ -30,15 +30,8 @@ impl<F: Fn() + Send + Sync> Engine for ObservedEngine<F> {
         self.inner.apply(batches)
     }
 
-    fn scan(
-        &self,
-        keyspace: Keyspace,
-        kind: RecordKind,
-        after: Option<&[u8]>,
-        limit_records: usize,
-        limit_bytes: usize,
-    ) -> Result<Vec<(Bytes, Record)>, EngineError> {
-        self.inner.scan(keyspace, kind, after, limit_records, limit_bytes)
+    fn select(&self, keyspace: Keyspace, selection: &Selection) -> Result<Vec<(Bytes, Record)>, EngineError> {
+        self.inner.select(keyspace, selection)
     }
 
     fn keyspaces(&self) -> Result<Vec<Keyspace>, EngineError> {

@@ -22,7 +22,7 @@ from ._errors import (
     UnavailableError,
     UnknownOutcomeError,
 )
-from ._values import Event, Fence, Item
+from ._values import Event, Fence, Item, Listing
 
 __all__ = [
     "Client",
@@ -38,6 +38,7 @@ __all__ = [
     "InvalidError",
     "Item",
     "Lease",
+    "Listing",
     "Lock",
     "LockHeldError",
     "LostError",

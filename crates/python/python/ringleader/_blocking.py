@@ -1,38 +1,31 @@
 """The client for threads. `ringleader.asyncio` has the same names."""
 
 import inspect
-import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from ._errors import ConditionFailedError, Error
 from ._settings import BaseClient
-from ._shared import (
-    Attempts,
-    BaseLease,
-    BaseLock,
-    BaseTransaction,
-    BaseWatch,
-    Deadline,
-    Renewed,
-    as_fence,
-    as_lifetime,
-    as_prefix_to_delete,
-)
+from ._shared import BaseLease, BaseLock, BaseWatch, Deadline, Renewed, as_fence, as_lifetime, as_prefix_to_delete
+from ._transactions import BaseTransaction, warn_in_transaction
 from ._values import (
     OMITTED,
     Data,
     Event,
     Fence,
     Item,
+    Items,
+    Listing,
     Omitted,
     Seconds,
+    Values,
     as_bytes,
     as_condition,
     as_expectation,
     as_integer,
     as_keys,
+    as_list_arguments,
     as_milliseconds,
 )
 from ._waiting import finish, wait
@@ -116,11 +109,22 @@ class Transaction(BaseTransaction):
     def get(self, key: Data) -> bytes | None:
         return self.get_many([key])[0]
 
-    def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
-        wanted = as_keys(keys)
-        if unread := self._unread(wanted):
-            self._note(unread, finish(self._connection.get_many(unread, None)))
-        return [self._value(key) for key in wanted]
+    def get_many(self, keys: Iterable[Data]) -> Values:
+        return finish(self._run().get_many(as_keys(keys)))
+
+    def list(
+        self,
+        prefix: Data,
+        *,
+        after: Data | None = None,
+        before: Data | None = None,
+        limit: int | None = None,
+        descending: bool = False,
+        keys_only: bool = False,
+    ) -> Items:
+        """As `Client.list`, for a prefix with a hash tag. The function also runs again if a key is inserted that it would have listed."""
+        arguments = as_list_arguments(prefix, after, before, limit, descending=descending, keys_only=keys_only)
+        return [Item(*item) for item in finish(self._run().list(arguments))]
 
 
 class Client(BaseClient):
@@ -138,17 +142,20 @@ class Client(BaseClient):
 
     def get(self, key: Data, *, fence: Lock | Fence | None = None) -> bytes | None:
         """The value, or None if the key doesn't exist. With `fence`, no earlier holder's fenced write can follow it."""
+        warn_in_transaction(self)
         found = finish(self._connection().get(as_bytes(key), as_fence(fence)))
         return found[0] if found else None
 
     def get_item(self, key: Data, *, fence: Lock | Fence | None = None) -> Item | None:
         """As `get`, with the version."""
+        warn_in_transaction(self)
         key = as_bytes(key)
         found = finish(self._connection().get(key, as_fence(fence)))
         return Item(key, *found) if found else None
 
-    def get_many(self, keys: Iterable[Data], *, fence: Lock | Fence | None = None) -> list[bytes | None]:
+    def get_many(self, keys: Iterable[Data], *, fence: Lock | Fence | None = None) -> Values:
         """The values at one instant."""
+        warn_in_transaction(self)
         return [found[0] if found else None for found in finish(self._connection().get_many(as_keys(keys), as_fence(fence)))]
 
     def put(
@@ -202,6 +209,7 @@ class Client(BaseClient):
 
     def count(self, prefix: Data = b"") -> int:
         """How many keys have this prefix. It shows no single instant."""
+        warn_in_transaction(self)
         return finish(self._connection().count(as_bytes(prefix)))
 
     def incr(self, key: Data, by: int = 1) -> int:
@@ -210,6 +218,7 @@ class Client(BaseClient):
 
     def ttl(self, key: Data) -> float | None:
         """The seconds that the key has left: `math.inf` if it has no TTL, and None if it doesn't exist."""
+        warn_in_transaction(self)
         return finish(self._connection().ttl(as_bytes(key)))
 
     def expire(self, key: Data, ttl: Seconds | None) -> bool:
@@ -217,25 +226,42 @@ class Client(BaseClient):
         return finish(self._connection().set_ttl(as_bytes(key), as_lifetime(ttl, None)[0]))
 
     def transact(self, function: Callable[[Transaction], T], *, fence: Lock | Fence | None = None) -> T:
-        """Calls the function, and makes its writes together. If a key that it has read has changed, it is called again."""
-        attempts = Attempts(self._timeout_ms)
+        """Calls the function, and makes its writes together. If something that it has read has changed, it is called again."""
+        run = finish(self._connection().transaction())
         while True:
-            transaction = Transaction(self._connection())
+            transaction = Transaction(self, run)
             try:
-                result = function(transaction)
+                with transaction._running():
+                    result = function(transaction)
             except Exception:
-                if finish(transaction._validate()):
+                if (again := finish(transaction._validate())) is None:
                     raise
             else:
                 if inspect.iscoroutine(result):
                     result.close()
                     raise TypeError("the function is a coroutine function; use ringleader.asyncio")
-                if finish(transaction._commit(fence)):
+                if (again := finish(transaction._commit(fence))) is None:
                     return result
-            time.sleep(attempts.next_pause())
+            run = again
+
+    def list(
+        self,
+        prefix: Data = b"",
+        *,
+        after: Data | None = None,
+        before: Data | None = None,
+        limit: int | None = None,
+        descending: bool = False,
+        keys_only: bool = False,
+    ) -> Listing:
+        """The keys with a prefix at one instant, in byte order. `after` and `before` are whole keys, and not included."""
+        warn_in_transaction(self)
+        arguments = as_list_arguments(prefix, after, before, limit, descending=descending, keys_only=keys_only)
+        return Listing(*finish(self._connection().list(arguments)))
 
     def scan(self, prefix: Data = b"", *, after: Data = b"", limit: int | None = None, keys_only: bool = False) -> Iterator[Item]:
-        """The keys with a prefix, in byte order. It shows no single instant. With `keys_only`, the values are empty."""
+        """The keys with a prefix, in byte order. It is not a snapshot; `list` is. With `keys_only`, the values are empty."""
+        warn_in_transaction(self)
         connection, most = self._connection(), None if limit is None else as_integer(limit, "limit", 0)
         scan = finish(connection.scan(as_bytes(prefix), as_bytes(after), most, keys_only))
         while batch := finish(scan.next_batch()):

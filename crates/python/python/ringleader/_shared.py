@@ -1,20 +1,16 @@
-"""The parts of leases, locks, watches and transactions that never wait, and so are the same with and without asyncio."""
+"""The parts of leases, locks and watches that never wait, and so are the same with and without asyncio."""
 
 import os
-import random
-import re
 import socket
 import time
 from typing import TypeAlias
 
 from . import _native
-from ._errors import ConflictError, Error, InvalidError, LostError
+from ._errors import Error, InvalidError, LostError
 from ._settings import BaseClient
-from ._values import Data, Event, Fence, Seconds, as_bytes, as_integer, as_milliseconds
+from ._values import Data, Event, Fence, Seconds, as_bytes, as_milliseconds
 
 Lifetime: TypeAlias = tuple[int | None, int | None]
-Write: TypeAlias = int | tuple[bytes, Lifetime] | None
-"""A number to add, a value to put, or None to delete."""
 
 
 class Renewed:
@@ -173,85 +169,3 @@ class Deadline:
 
     def seconds_left(self) -> float | None:
         return None if self._end is None else max(self._end - time.monotonic(), 0)
-
-
-def add(value: bytes | None, by: int) -> bytes:
-    """As the store does it."""
-    if value is not None and not (re.fullmatch(rb"0|-?[1-9][0-9]{0,18}", value) and -(2**63) <= int(value) < 2**63):
-        raise InvalidError("the value is not an integer from -2^63 to 2^63 - 1")
-    return b"%d" % as_integer(int(value or 0) + by, "the sum", -(2**63))
-
-
-class BaseTransaction:
-    """Notes what was read, and keeps the writes until the end."""
-
-    def __init__(self, connection: _native.Connection) -> None:
-        self._connection = connection
-        self._reads: dict[bytes, tuple[bytes, int] | None] = {}
-        self._writes: dict[bytes, Write] = {}
-        self._is_over = False
-
-    def put(self, key: Data, value: Data, *, ttl: Seconds | None = None, lease: BaseLease | None = None) -> None:
-        self._write(as_bytes(key), (as_bytes(value), as_lifetime(ttl, lease)))
-
-    def delete(self, key: Data) -> None:
-        self._write(as_bytes(key), None)
-
-    def incr(self, key: Data, by: int = 1) -> None:
-        """Adds without reading, so it never conflicts."""
-        key, by = as_bytes(key), as_integer(by, "by", -(2**63))
-        earlier = self._writes.get(key, 0)
-        if isinstance(earlier, int):
-            self._write(key, as_integer(earlier + by, "the sum", -(2**63)))
-        else:
-            value, lifetime = earlier or (None, (None, None))
-            self._write(key, (add(value, by), lifetime))
-
-    def _write(self, key: bytes, write: Write) -> None:
-        self._check_open()
-        self._writes[key] = write
-
-    def _check_open(self) -> None:
-        if self._is_over:
-            raise RuntimeError("the transaction is over; use it only in its function")
-
-    def _unread(self, keys: list[bytes]) -> list[bytes]:
-        self._check_open()
-        return [key for key in dict.fromkeys(keys) if key not in self._reads and isinstance(self._writes.get(key, 0), int)]
-
-    def _note(self, keys: list[bytes], found: list[tuple[bytes, int] | None]) -> None:
-        # Of two tasks that read a key at the same time, the first counts.
-        self._reads = dict(zip(keys, found, strict=True)) | self._reads
-
-    def _value(self, key: bytes) -> bytes | None:
-        write = self._writes.get(key, 0)
-        if not isinstance(write, int):
-            return write[0] if write else None
-        read = self._reads[key]
-        value = read[0] if read else None
-        return add(value, write) if key in self._writes else value
-
-    def _commit(self, fence: BaseLock | Fence | None) -> _native.Call[bool]:
-        """The call returns whether all that was read is unchanged. Only then are the writes made."""
-        self._is_over = True
-        conditions: list[tuple[bytes, bool | int | bytes]] = [(key, read[1] if read else False) for key, read in self._reads.items()]
-        return self._connection.commit(conditions, list(self._writes.items()), as_fence(fence))
-
-    def _validate(self) -> _native.Call[bool]:
-        """After an exception. It may come from values that never existed together."""
-        self._writes.clear()
-        return self._commit(None)
-
-
-class Attempts:
-    """The pauses between the attempts of a transaction."""
-
-    def __init__(self, timeout_ms: int) -> None:
-        self._end, self._count = time.monotonic() + timeout_ms / 1000, 0
-
-    def next_pause(self) -> float:
-        self._count += 1
-        pause = random.random() * min(0.001 * 2.0 ** min(self._count, 10), 0.1)
-        if time.monotonic() + pause >= self._end:
-            raise ConflictError(f"not done: other writes changed the keys during each of {self._count} attempts")
-        return pause

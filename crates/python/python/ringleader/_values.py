@@ -33,6 +33,20 @@ class Item(NamedTuple):
     """Grows with each write of the key."""
 
 
+class Listing(list[Item]):
+    """The items of a range at one instant."""
+
+    def __init__(self, items: Iterable[tuple[bytes, bytes, int]], cursor: str) -> None:
+        super().__init__(map(Item._make, items))
+        self.cursor = cursor
+        """A watch of the same prefix `after` it reports each later change."""
+
+
+Items: TypeAlias = list[Item]
+Values: TypeAlias = list[bytes | None]
+"""For classes in which `list` is a method."""
+
+
 class Event(NamedTuple):
     key: bytes
     value: bytes | None
@@ -78,6 +92,14 @@ def as_integer(number: int, name: str, least: int) -> int:
     if not least <= number < 2**63:
         raise InvalidError(f"{name} must be from {least} to 2**63 - 1, not {number}")
     return number
+
+
+def as_list_arguments(
+    prefix: Data, after: Data | None, before: Data | None, limit: int | None, *, descending: bool, keys_only: bool
+) -> tuple[bytes, bytes, bytes | None, int | None, bool, bool]:
+    prefix, after, before = as_bytes(prefix), None if after is None else as_bytes(after), None if before is None else as_bytes(before)
+    most = None if limit is None else as_integer(limit, "limit", 0)
+    return prefix, after or b"", before, most, bool(descending), bool(keys_only)
 
 
 def as_condition(if_exists: bool | None, if_value: Data | Omitted | None, if_version: int | Omitted | None) -> bool | int | bytes | None:

@@ -1,6 +1,5 @@
 """The client for asyncio. It has the same names as the blocking one, which documents them."""
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
@@ -8,31 +7,25 @@ from typing import TYPE_CHECKING, TypeVar
 from ._errors import ConditionFailedError, Error
 from ._event_loop import finish, wait
 from ._settings import BaseClient
-from ._shared import (
-    Attempts,
-    BaseLease,
-    BaseLock,
-    BaseTransaction,
-    BaseWatch,
-    Deadline,
-    Renewed,
-    as_fence,
-    as_lifetime,
-    as_prefix_to_delete,
-)
+from ._shared import BaseLease, BaseLock, BaseWatch, Deadline, Renewed, as_fence, as_lifetime, as_prefix_to_delete
+from ._transactions import BaseTransaction, warn_in_transaction
 from ._values import (
     OMITTED,
     Data,
     Event,
     Fence,
     Item,
+    Items,
+    Listing,
     Omitted,
     Seconds,
+    Values,
     as_bytes,
     as_condition,
     as_expectation,
     as_integer,
     as_keys,
+    as_list_arguments,
     as_milliseconds,
 )
 
@@ -114,11 +107,21 @@ class Transaction(BaseTransaction):
     async def get(self, key: Data) -> bytes | None:
         return (await self.get_many([key]))[0]
 
-    async def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
-        wanted = as_keys(keys)
-        if unread := self._unread(wanted):
-            self._note(unread, await finish(self._connection.get_many(unread, None)))
-        return [self._value(key) for key in wanted]
+    async def get_many(self, keys: Iterable[Data]) -> Values:
+        return await finish(self._run().get_many(as_keys(keys)))
+
+    async def list(
+        self,
+        prefix: Data,
+        *,
+        after: Data | None = None,
+        before: Data | None = None,
+        limit: int | None = None,
+        descending: bool = False,
+        keys_only: bool = False,
+    ) -> Items:
+        arguments = as_list_arguments(prefix, after, before, limit, descending=descending, keys_only=keys_only)
+        return [Item(*item) for item in await finish(self._run().list(arguments))]
 
 
 class Client(BaseClient):
@@ -134,15 +137,18 @@ class Client(BaseClient):
         self._close()
 
     async def get(self, key: Data, *, fence: Lock | Fence | None = None) -> bytes | None:
+        warn_in_transaction(self)
         found = await finish(self._connection().get(as_bytes(key), as_fence(fence)))
         return found[0] if found else None
 
     async def get_item(self, key: Data, *, fence: Lock | Fence | None = None) -> Item | None:
+        warn_in_transaction(self)
         key = as_bytes(key)
         found = await finish(self._connection().get(key, as_fence(fence)))
         return Item(key, *found) if found else None
 
-    async def get_many(self, keys: Iterable[Data], *, fence: Lock | Fence | None = None) -> list[bytes | None]:
+    async def get_many(self, keys: Iterable[Data], *, fence: Lock | Fence | None = None) -> Values:
+        warn_in_transaction(self)
         return [found[0] if found else None for found in await finish(self._connection().get_many(as_keys(keys), as_fence(fence)))]
 
     async def put(
@@ -191,32 +197,50 @@ class Client(BaseClient):
         return await finish(self._connection().delete_prefix(as_prefix_to_delete(prefix)))
 
     async def count(self, prefix: Data = b"") -> int:
+        warn_in_transaction(self)
         return await finish(self._connection().count(as_bytes(prefix)))
 
     async def incr(self, key: Data, by: int = 1) -> int:
         return await finish(self._connection().increment(as_bytes(key), as_integer(by, "by", -(2**63))))
 
     async def ttl(self, key: Data) -> float | None:
+        warn_in_transaction(self)
         return await finish(self._connection().ttl(as_bytes(key)))
 
     async def expire(self, key: Data, ttl: Seconds | None) -> bool:
         return await finish(self._connection().set_ttl(as_bytes(key), as_lifetime(ttl, None)[0]))
 
     async def transact(self, function: Callable[[Transaction], Awaitable[T]], *, fence: Lock | Fence | None = None) -> T:
-        attempts = Attempts(self._timeout_ms)
+        run = await finish(self._connection().transaction())
         while True:
-            transaction = Transaction(self._connection())
+            transaction = Transaction(self, run)
             try:
-                result = await function(transaction)
+                with transaction._running():
+                    result = await function(transaction)
             except Exception:
-                if await finish(transaction._validate()):
+                if (again := await finish(transaction._validate())) is None:
                     raise
             else:
-                if await finish(transaction._commit(fence)):
+                if (again := await finish(transaction._commit(fence))) is None:
                     return result
-            await asyncio.sleep(attempts.next_pause())
+            run = again
+
+    async def list(
+        self,
+        prefix: Data = b"",
+        *,
+        after: Data | None = None,
+        before: Data | None = None,
+        limit: int | None = None,
+        descending: bool = False,
+        keys_only: bool = False,
+    ) -> Listing:
+        warn_in_transaction(self)
+        arguments = as_list_arguments(prefix, after, before, limit, descending=descending, keys_only=keys_only)
+        return Listing(*await finish(self._connection().list(arguments)))
 
     async def scan(self, prefix: Data = b"", *, after: Data = b"", limit: int | None = None, keys_only: bool = False) -> AsyncIterator[Item]:
+        warn_in_transaction(self)
         connection, most = self._connection(), None if limit is None else as_integer(limit, "limit", 0)
         scan = await finish(connection.scan(as_bytes(prefix), as_bytes(after), most, keys_only))
         while batch := await finish(scan.next_batch()):

@@ -147,7 +147,7 @@ impl Primary {
     fn read_fence_records(&mut self, local: &mut LocalReplica, stage: Stage) {
         self.fence_records.stage = stage;
         self.fence_records.count = 0;
-        self.scans.begin_own(local, self.term, RecordKind::Fence, Bytes::new());
+        self.scans.begin_own(local, self.term, RecordKind::Fence, b"");
     }
 
     /// Deletes the records of ended grants on this page, and counts the others.
@@ -175,7 +175,7 @@ impl Primary {
         }
         // An overloaded primary leaves the rest for the next time.
         if let Some(after) = page.resume.filter(|_| !self.has_too_much_uncommitted(local)) {
-            self.scans.begin_own(local, self.term, RecordKind::Fence, after);
+            self.scans.begin_own(local, self.term, RecordKind::Fence, &after);
             return Ok(());
         }
         let records = &mut self.fence_records;

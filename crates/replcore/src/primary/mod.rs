@@ -6,7 +6,7 @@
 //! - `mutations.rs`: evaluates writes and appends them
 //! - `replication.rs`: sends entries to the followers and commits them
 //! - `reads.rs`: confirms reads and answers them
-//! - `scans.rs`, `key_expiry.rs`, `fencing.rs`, `transactions/`: what clients can do beyond single writes and reads
+//! - `scans.rs` with `pages.rs`, `key_expiry.rs`, `fencing.rs`, `transactions/`: what clients can do beyond single writes and reads
 //! - `expired_keys.rs`: deletes keys whose TTL is over before a request sees them
 //! - `filling.rs`, `snapshot_sender.rs`: fill replicas that need more than the log
 
@@ -19,11 +19,12 @@ mod follower_progress;
 mod key_expiry;
 mod lag;
 mod mutations;
+pub(crate) mod pages;
 mod read_queue;
 mod reads;
 mod replication;
 mod resend_timer;
-pub(crate) mod scans;
+mod scans;
 pub(crate) mod snapshot_sender;
 pub(crate) mod transactions;
 
@@ -159,14 +160,10 @@ impl Primary {
             Event::Read { handle, key } => self.on_read(local, handle, ReadKind::Key(key)),
             Event::VouchedRead { handle, key, term } => self.on_vouched_read(local, state, handle, key, term)?,
             Event::ReadKeys { handle, keys } => self.on_read(local, handle, ReadKind::Keys(keys)),
-            Event::ReadPage { handle, query } => {
-                self.on_read(local, handle, ReadKind::Page(scans::Scan { query, is_for_count: false }));
-            }
-            Event::ReadPageToCount { handle, query } => {
-                self.on_read(local, handle, ReadKind::Page(scans::Scan { query, is_for_count: true }));
-            }
+            Event::ReadPage { handle, query } => self.on_read(local, handle, ReadKind::Page(Box::new(query))),
+            Event::CheckRange { handle, listed } => self.on_read(local, handle, ReadKind::Check(listed)),
             Event::Scanned { handle, applied, records, ended } => {
-                self.on_scanned(local, state, handle, (applied, records, ended))?;
+                self.on_scanned(local, state, handle, pages::Stored::new(applied, records, ended))?;
             }
             Event::RequestsTimedOut { handles } => self.on_requests_timed_out(local, handles),
             Event::KeysExpired { keys } => self.on_keys_expired(local, state, keys)?,

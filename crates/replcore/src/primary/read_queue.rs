@@ -6,14 +6,13 @@
 //! P12 (conditions see appended entries): an answer that changes nothing, such as "the condition does not hold", is a
 //! read, too. It also waits until everything that it is based on is committed.
 
-use super::scans::Scan;
 use crate::effect::{Answer, RequestHandle};
 use crate::outbox::Outbox;
 use crate::transaction_message::TransactionBody;
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
-use types::{AttemptId, ErrorCode, Seq};
+use types::{AttemptId, ErrorCode, ListedRange, RangeQuery, Seq};
 
 #[derive(Clone, Hash, Debug)]
 pub(super) struct WaitingRead {
@@ -30,7 +29,9 @@ pub(super) enum ReadKind {
     /// The values of several keys, all as of one instant.
     Keys(Vec<Bytes>),
     /// A page of records.
-    Page(Scan),
+    Page(Box<RangeQuery>),
+    /// Whether a range has changed.
+    Check(ListedRange),
     /// This answer, once everything up to `seen` is committed.
     Answer { answer: Answer, seen: Seq },
     /// This message to the home of a transaction, once everything up to `seen` is committed.
@@ -43,7 +44,7 @@ impl ReadKind {
         match self {
             ReadKind::Key(key) => std::slice::from_ref(key),
             ReadKind::Keys(keys) => keys,
-            ReadKind::Page(_) | ReadKind::Answer { .. } | ReadKind::Message { .. } => &[],
+            ReadKind::Page(_) | ReadKind::Check(_) | ReadKind::Answer { .. } | ReadKind::Message { .. } => &[],
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use super::expired_keys::Ttl;
 use super::follower_progress::FollowerProgress;
+use super::pages::Stored;
 use super::read_queue::{ReadKind, WaitingRead};
-use super::scans::{ReadState, Scan};
+use super::scans::Scan;
 use super::{Primary, key_expiry};
 use crate::effect::{Answer, KeyVersion, RequestHandle};
 use crate::local_replica::LocalReplica;
@@ -11,7 +12,7 @@ use crate::message::Body;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
 use types::limits::TRANSACTION_READ_BYTES_MAX;
-use types::{ErrorCode, NodeId, Page, RecordKey, RecordKind, Term};
+use types::{ErrorCode, NodeId, Page, RangePurpose, RecordKey, RecordKind, Term};
 
 /// What became of a read whose round is confirmed.
 enum ReadStatus {
@@ -151,11 +152,22 @@ impl Primary {
             }
             ReadKind::Key(key) => read_key(local, state, key)?,
             ReadKind::Keys(keys) => self.read_keys(local, state, keys)?,
-            ReadKind::Page(scan) => {
+            ReadKind::Page(query) => {
                 if let Some(handle) = read.handle {
-                    self.scans.begin(local, handle, scan.clone());
+                    self.scans.begin(local, handle, Scan::new((**query).clone()));
                 }
                 return Ok(ReadStatus::Answered);
+            }
+            // P75 (lists).
+            ReadKind::Check(listed) => {
+                match local.data.first_change(std::slice::from_ref(listed), local.data.committed) {
+                    Some(_) => Answer::ConditionFailed { version: None },
+                    // Its home may have decided, so the change may have happened already.
+                    None if self.transactions.locks.hidden().any(|key| listed.range.contains(key)) => {
+                        return Ok(ReadStatus::Locked);
+                    }
+                    None => Answer::Page(Page { items: Vec::new(), at: local.data.committed, resume: None }),
+                }
             }
             ReadKind::Answer { seen, .. } | ReadKind::Message { seen, .. } if *seen > local.data.committed => {
                 return Ok(ReadStatus::Uncommitted);
@@ -196,14 +208,14 @@ impl Primary {
         local: &mut LocalReplica,
         state: &dyn State,
         handle: RequestHandle,
-        read: ReadState,
+        read: Stored,
     ) -> Result<(), StateDamaged> {
         let page = self.scans.on_scanned(local, (&self.transactions.locks, state), handle, read)?;
         let Some((scan, page)) = page else { return Ok(()) };
         if handle == RequestHandle::own(self.term, RecordKind::Fence) {
             return self.on_fence_records(local, state, page);
         }
-        if scan.is_for_count {
+        if scan.query.purpose == RangePurpose::Count {
             return self.answer_page_to_count(local, state, handle, page);
         }
         if handle != RequestHandle::own(self.term, RecordKind::Expiry) {
@@ -212,13 +224,14 @@ impl Primary {
         let resume = page.resume.clone();
         key_expiry::start_timers(page, &mut local.outbox)?;
         match resume {
-            Some(after) => self.scans.begin_own(local, self.term, RecordKind::Expiry, after),
+            Some(after) => self.scans.begin_own(local, self.term, RecordKind::Expiry, &after),
             None => self.key_expiry.on_listed(),
         }
         Ok(())
     }
 
-    /// P31 (expired keys): a page ends before the first key whose TTL is over. If that is its first key, it waits.
+    /// P31 (expired keys): a page ends before the first key whose TTL is over. If that is its first key, or the page is
+    /// for a list, it waits.
     fn answer_page(
         &mut self,
         local: &mut LocalReplica,
@@ -230,7 +243,8 @@ impl Primary {
         let keys = page.items.iter().map(|item| &item.name).filter(|_| scan.query.kind == RecordKind::User);
         let expired = self.expire_for_reader(local, state, keys);
         // The request is in no queue any more, so the end of the term would not answer it.
-        match expired.inspect_err(|_| local.outbox.reply(handle, Answer::Error(ErrorCode::Damaged)))? {
+        let expired = expired.inspect_err(|_| local.outbox.reply(handle, Answer::Error(ErrorCode::Damaged)))?;
+        match expired.map(|(first, ttl)| (if scan.may_end_early() { first } else { 0 }, ttl)) {
             None => local.outbox.reply(handle, Answer::Page(page)),
             Some((0, Ttl::InDoubt)) => local.outbox.reply(handle, Answer::Error(ErrorCode::Unavailable)),
             Some((0, _)) => self.scans.await_commit(handle, scan, page.at),
@@ -267,7 +281,7 @@ impl Primary {
 
     /// Reads which keys have lifetimes, page by page. This primary has just begun to serve.
     pub(super) fn list_expiring_keys(&mut self, local: &mut LocalReplica) {
-        self.scans.begin_own(local, self.term, RecordKind::Expiry, Bytes::new());
+        self.scans.begin_own(local, self.term, RecordKind::Expiry, b"");
     }
 }
 

@@ -2,32 +2,26 @@
 //!
 //! A page waits for its round like any read. Then the driver reads the state. That takes a while, and other events
 //! happen meanwhile. When the records arrive, committed changes that the state did not contain yet are added from the
-//! overlay:
-//!
-//! ```text
-//! state as of `applied`  +  changes in the overlay after `applied` up to `committed`  =  partition as of `committed`
-//! ```
-//!
-//! The overlay drops a change once the state contains it. If that happened after the state was read, the state is read
-//! again.
+//! overlay (`pages.rs`). The overlay drops a change once the state contains it. If that happened after the state was read, the
+//! state is read again.
 //!
 //! P22 (lock lifetime): a page ends before the first locked key. If that is the first key of the page, the page waits
 //! until the key is unlocked. It keeps its records, because the next transaction would be faster than another read.
+//!
+//! P75 (lists): the page of a list never ends early. It waits for all its locked keys, and reads on past deleted ones.
 
+use super::pages::Stored;
 use super::transactions::LockTable;
 use crate::effect::{Answer, Effect, RequestHandle};
 use crate::local_replica::LocalReplica;
 use crate::outbox::Outbox;
-use crate::partition_data::PartitionData;
 use crate::primary::key_expiry;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use std::collections::BTreeMap;
-use types::{ErrorCode, Page, PageItem, PageQuery, Record, RecordKey, RecordKind, Seq, Term};
-
-/// The size of a record on a page, in addition to its name and value.
-pub const ITEM_BYTES: usize = 16;
+use types::limits::PAGE_RECORDS_MAX;
+use types::{ErrorCode, KeyRange, Page, RangePurpose, RangeQuery, RecordKind, Seq, Term};
 
 /// The size of the pages in which a primary reads hidden records.
 const OWN_PAGE_RECORDS: usize = 512;
@@ -36,9 +30,21 @@ const OWN_PAGE_BYTES: usize = 256 << 10;
 /// A page that somebody has asked for.
 #[derive(Clone, Hash, Debug)]
 pub(super) struct Scan {
-    pub(super) query: PageQuery,
-    /// P31 (expired keys): the page leaves them out, and doesn't wait until they are deleted.
-    pub(super) is_for_count: bool,
+    pub(super) query: RangeQuery,
+    /// How often it has waited for a locked key.
+    waits: u32,
+    /// What the driver has read so far, and how many records it reads next.
+    begun: Option<(Stored, usize)>,
+}
+
+impl Scan {
+    pub(super) fn new(query: RangeQuery) -> Scan {
+        Scan { query, waits: 0, begun: None }
+    }
+
+    pub(super) fn may_end_early(&self) -> bool {
+        self.query.purpose != RangePurpose::List
+    }
 }
 
 /// Pages whose round is confirmed.
@@ -53,63 +59,77 @@ pub(super) struct Scans {
 /// What a page waits for.
 #[derive(Clone, Hash, Debug)]
 enum Awaited {
-    Unlock(Bytes, ReadState),
+    Unlock(Bytes, Stored),
     CommitAfter(Seq),
 }
-
-/// What the driver has read: the state's last entry, the records, and whether there are no more.
-pub(super) type ReadState = (Seq, Vec<(Bytes, Record)>, bool);
 
 impl Scans {
     pub(super) fn len(&self) -> usize {
         self.reading.len() + self.locked.len()
     }
 
-    /// Begins to read a page.
+    /// P75 (lists): whether the key belongs to a list that one transaction after the other keeps waiting.
+    pub(super) fn is_starved_at(&self, key: &Bytes) -> bool {
+        let mut scans = self.reading.values().chain(self.locked.values().map(|(scan, _)| scan));
+        scans.any(|scan| scan.waits > 1 && !scan.may_end_early() && scan.query.range.contains(key))
+    }
+
+    /// Begins to read a page, or begins again.
     pub(super) fn begin(&mut self, local: &mut LocalReplica, handle: RequestHandle, scan: Scan) {
         let query = scan.query.clone();
         if query.records_max == 0 {
-            let page = Page { items: Vec::new(), at: local.data.committed, resume: Some(query.after) };
-            return local.outbox.reply(handle, Answer::Page(page));
+            let resume = Some(query.to_page_query().map(|query| query.after).unwrap_or_default());
+            return local
+                .outbox
+                .reply(handle, Answer::Page(Page { items: Vec::new(), at: local.data.committed, resume }));
         }
-        self.reading.insert(handle, scan);
+        self.reading.insert(handle, Scan { begun: None, ..scan });
         local.outbox.push(Effect::ScanState { handle, generation: local.data.generation, query });
     }
 
     /// Begins to read a page of hidden records for the primary itself.
-    pub(super) fn begin_own(&mut self, local: &mut LocalReplica, term: Term, kind: RecordKind, after: Bytes) {
-        let query = PageQuery {
-            kind,
-            prefix: Bytes::new(),
-            after,
-            records_max: OWN_PAGE_RECORDS,
-            bytes_max: OWN_PAGE_BYTES,
-            names_only: false,
-            with_lifetimes: false,
-        };
-        self.begin(local, RequestHandle::own(term, kind), Scan { query, is_for_count: false });
+    pub(super) fn begin_own(&mut self, local: &mut LocalReplica, term: Term, kind: RecordKind, after: &[u8]) {
+        let mut query = RangeQuery::new(KeyRange::default().after(after), RangePurpose::Scan);
+        (query.kind, query.records_max, query.bytes_max) = (kind, OWN_PAGE_RECORDS, OWN_PAGE_BYTES);
+        self.begin(local, RequestHandle::own(term, kind), Scan::new(query));
     }
 
-    /// The driver has read the state as of `applied`. Returns the page with its query if it is complete.
+    /// The driver has read the state. Returns the page with its query if it is complete.
     pub(super) fn on_scanned(
         &mut self,
         local: &mut LocalReplica,
         (locks, state): (&LockTable, &dyn State),
         handle: RequestHandle,
-        (applied, records, ended): ReadState,
+        mut stored: Stored,
     ) -> Result<Option<(Scan, Page)>, StateDamaged> {
         // `None`: the request has timed out, or it belongs to an earlier term.
-        let Some(scan) = self.reading.remove(&handle) else { return Ok(None) };
-        if applied < local.data.applied.seq {
+        let Some(mut scan) = self.reading.remove(&handle) else { return Ok(None) };
+        let (applied, begun) = (stored.applied, scan.begun.take());
+        if applied < local.data.applied.seq || begun.as_ref().is_some_and(|(earlier, _)| earlier.applied != applied) {
             self.begin(local, handle, scan);
             return Ok(None);
         }
-        let query = &scan.query;
-        let mut page = complete(&local.data, query, applied, &records, ended);
+        let (query, mut step) = (&scan.query, scan.query.records_max);
+        if let Some((earlier, last_step)) = begun {
+            stored.records.splice(..0, earlier.records);
+            step = last_step;
+        }
+        stored.drop_outdated(&local.data, query);
+        let (mut page, is_full) = stored.page(&local.data, query);
+        if let Some(end) = &stored.end
+            && !(is_full || scan.may_end_early() || stored.bytes() >= query.bytes_max)
+        {
+            // The head of a queue may consist of thousands of deleted keys.
+            let mut query = query.continued(end);
+            query.records_max = (8 * step).min(PAGE_RECORDS_MAX);
+            self.reading.insert(handle, Scan { begun: Some((stored, query.records_max)), ..scan });
+            local.outbox.push(Effect::ScanState { handle, generation: local.data.generation, query });
+            return Ok(None);
+        }
         if let Some(key) = first_locked(locks, query, &page) {
-            page.items.retain(|item| item.name < key);
+            page.items.retain(|item| scan.may_end_early() && query.order(&item.name, &key).is_lt());
             let Some(last) = page.items.last() else {
-                self.locked.insert(handle, (scan, Awaited::Unlock(key, (applied, records, ended))));
+                self.locked.insert(handle, (Scan { waits: scan.waits + 1, ..scan }, Awaited::Unlock(key, stored)));
                 return Ok(None);
             };
             page.resume = Some(last.name.clone());
@@ -130,7 +150,7 @@ impl Scans {
     }
 
     /// Continues the pages whose wait is over. Returns those that are ready for [`Scans::on_scanned`].
-    pub(super) fn resume(&mut self, local: &mut LocalReplica, locks: &LockTable) -> Vec<(RequestHandle, ReadState)> {
+    pub(super) fn resume(&mut self, local: &mut LocalReplica, locks: &LockTable) -> Vec<(RequestHandle, Stored)> {
         let mut ready = Vec::new();
         if self.locked.is_empty() {
             return ready;
@@ -169,46 +189,11 @@ impl Scans {
 }
 
 /// The first key of the page whose readers must wait.
-fn first_locked(locks: &LockTable, query: &PageQuery, page: &Page) -> Option<Bytes> {
+fn first_locked(locks: &LockTable, query: &RangeQuery, page: &Page) -> Option<Bytes> {
     if query.kind != RecordKind::User {
         return None;
     }
-    let is_on_page = |name: &&Bytes| query.covers(name) && page.resume.as_ref().is_none_or(|end| *name <= end);
-    locks.hidden().filter(is_on_page).min().cloned()
-}
-
-/// Turns the records of a state as of `applied` into a page as of the last committed entry.
-fn complete(data: &PartitionData, query: &PageQuery, applied: Seq, records: &[(Bytes, Record)], ended: bool) -> Page {
-    let at = data.committed;
-    // The driver has read the state up to this name.
-    let end = if ended { None } else { records.last().map(|(name, _)| name.clone()) };
-    let is_covered = |name: &Bytes| query.covers(name) && end.as_ref().is_none_or(|end| name <= end);
-    let mut names: BTreeMap<Bytes, Record> = BTreeMap::new();
-    for (name, record) in records.iter().cloned() {
-        let key = RecordKey { kind: query.kind, name };
-        match data.overlay.newest_at(&key, at).filter(|version| version.seq > applied) {
-            None => drop(names.insert(key.name, record)),
-            Some(version) => {
-                let value = version.value.clone();
-                names.extend(value.map(|value| (key.name, Record { seq: version.seq, value })));
-            }
-        }
-    }
-    let (written, has_all) = data.overlay.written_between(query.kind, is_covered, applied, at, query.records_max);
-    names.extend(written);
-    let mut items = Vec::new();
-    let mut bytes = 0;
-    let mut is_cut = !has_all;
-    for (name, Record { seq, value }) in names {
-        let with_value = !query.names_only && value.len() <= query.bytes_max;
-        let value = with_value.then_some(value);
-        bytes += name.len() + value.as_ref().map_or(0, Bytes::len) + ITEM_BYTES;
-        if items.len() == query.records_max || (bytes > query.bytes_max && !items.is_empty()) {
-            is_cut = true;
-            break;
-        }
-        items.push(PageItem { name, seq, value, lifetime: None });
-    }
-    let resume = if is_cut { items.last().map(|item| item.name.clone()) } else { end };
-    Page { items, at, resume }
+    let is_before_end = |name: &Bytes| page.resume.as_ref().is_none_or(|end| query.order(name, end).is_le());
+    let on_page = locks.hidden().filter(|name| query.range.contains(name) && is_before_end(name));
+    on_page.min_by(|one, other| query.order(one, other)).cloned()
 }

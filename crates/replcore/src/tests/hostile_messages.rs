@@ -180,7 +180,7 @@ proptest! {
         let parts = (0..).map(PartitionId).zip(parts).collect();
         let id = RequestId { client: 9, counter: 1 };
         let digest = crate::RequestDigest::of_transaction(&Default::default(), Default::default());
-        let proposal = Box::new(TransactionProposal { id, digest, stamp: Stamp(7), parts, on_failure: Default::default(), logs_outcome: false, forget_before: Stamp(0) });
+        let proposal = Box::new(TransactionProposal { id, digest, stamp: Stamp(7), parts, ranges: Vec::new(), on_failure: Default::default(), logs_outcome: false, forget_before: Stamp(0) });
         cluster.step(NodeId(1), Event::Transact { handle: RequestHandle(99), proposal });
         for (to, message) in messages {
             cluster.step(NodeId(to), Event::FromPartition { message });

@@ -55,6 +55,7 @@ impl SingleReplica {
 
     fn transact(&mut self, handle: u64, parts: Vec<(PartitionId, TransactionPart)>) -> Event {
         let proposal = TransactionProposal {
+            ranges: Vec::new(),
             id: RequestId { client: 2, counter: handle },
             digest: crate::RequestDigest::of_transaction(&Default::default(), Default::default()),
             stamp: Stamp(100_000),
@@ -266,7 +267,7 @@ fn a_watcher_gets_at_least_one_entry_and_no_more_than_fits() {
 #[test]
 fn a_page_contains_as_many_items_as_fit() {
     let mut node = SingleReplica::filled(4);
-    let item = 2 + 100 + crate::primary::scans::ITEM_BYTES;
+    let item = 2 + 100 + crate::primary::pages::ITEM_BYTES;
     for (bytes_max, names_only, count) in
         [(100, false, 1), (2 * item - 1, false, 1), (2 * item, false, 2), (4 * item, false, 4), (2 * item, true, 4)]
     {
@@ -279,7 +280,7 @@ fn a_page_contains_as_many_items_as_fit() {
             names_only,
             with_lifetimes: false,
         };
-        let mut effects = node.step(Event::ReadPage { handle: RequestHandle(1), query });
+        let mut effects = node.step(Event::ReadPage { handle: RequestHandle(1), query: query.into() });
         effects.extend(node.step(Event::Flush));
         assert!(effects.iter().any(|e| matches!(e, Effect::ScanState { handle: RequestHandle(1), .. })));
         let scanned = Event::Scanned { handle: RequestHandle(1), applied: Seq(0), records: Vec::new(), ended: true };

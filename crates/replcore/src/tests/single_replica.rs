@@ -559,7 +559,7 @@ fn a_scan_that_finds_damage_is_answered() {
         names_only: false,
         with_lifetimes: true,
     };
-    node.step(Event::ReadPage { handle, query });
+    node.step(Event::ReadPage { handle, query: query.into() });
     node.step(Event::Flush);
     node.receive(2, 2, Body::Confirmed { nonce: 1, promises: PromiseCount::default() });
     let records = vec![("k".into(), Record { seq: Seq(1), value: "v".into() })];

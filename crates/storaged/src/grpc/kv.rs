@@ -1,12 +1,13 @@
 //! The `Kv` service: one stream for each client that uses our library, and unary calls for third-party clients.
 
 use crate::grpc::backlog::Backlog;
-use crate::grpc::{requests, watch};
+use crate::grpc::requests;
 use crate::messaging::outbox::client::ClientOutbox;
 use crate::messaging::outbox::responses;
 use crate::messaging::shard_inbox::ShardInput;
-use crate::routing::admission::Admission;
+use crate::routing::admission::{AcceptedNode, Admission};
 use crate::routing::sizes;
+use crate::watches::{FeedInput, WatchHost, WatchStream};
 use daemon::connections::ConnectionHandle;
 use daemon::gate::Principal;
 use futures::Stream;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
+use types::View;
 use wire::v1::kv_server::Kv;
 use wire::{Meter, v1};
 
@@ -29,12 +31,28 @@ impl KvService {
     pub(crate) fn new(admission: Arc<Admission>) -> KvService {
         KvService { admission }
     }
+
+    fn node_for_watches(&self) -> Result<Arc<AcceptedNode>, Status> {
+        let why = "no viewleader has accepted this node yet, or it is stopping; ask another node";
+        self.admission.node().filter(|_| !self.admission.is_stopping()).cloned().ok_or_else(|| Status::unavailable(why))
+    }
+}
+
+impl WatchHost for AcceptedNode {
+    fn view(&self) -> Arc<View> {
+        self.view.borrow().clone()
+    }
+
+    async fn send(&self, input: FeedInput) {
+        self.shards.feed(input).await;
+    }
 }
 
 #[tonic::async_trait]
 impl Kv for KvService {
     type StreamStream = Answers;
-    type WatchStream = watch::WatchStream;
+    type WatchStream = WatchStream<AcceptedNode>;
+    type WatchManyStream = WatchStream<AcceptedNode>;
 
     async fn stream(&self, request: Request<Streaming<v1::RequestBatch>>) -> Result<Response<Answers>, Status> {
         let principal = Principal::of(&request)?;
@@ -59,9 +77,17 @@ impl Kv for KvService {
     async fn watch(
         &self,
         request: Request<Streaming<v1::WatchRequest>>,
-    ) -> Result<Response<watch::WatchStream>, Status> {
-        let principal = Principal::of(&request)?;
-        Ok(Response::new(watch::begin(&self.admission, principal, request.into_inner()).await?))
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let (node, principal) = (self.node_for_watches()?, Principal::of(&request)?);
+        Ok(Response::new(WatchStream::single(node, principal, request.into_inner()).await?))
+    }
+
+    async fn watch_many(
+        &self,
+        request: Request<Streaming<v1::WatchOrder>>,
+    ) -> Result<Response<Self::WatchManyStream>, Status> {
+        let (node, principal) = (self.node_for_watches()?, Principal::of(&request)?);
+        Ok(Response::new(WatchStream::shared(node, principal, request.into_inner())))
     }
 
     async fn call(&self, request: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {

@@ -3,7 +3,6 @@
 //! - [`kv`]: clients' requests; [`requests`] decodes them and hands them to the shards.
 //! - [`backlog`]: a stream's requests that wait for memory for their answers.
 //! - [`held_answers`]: counts the memory of unary responses until they are sent.
-//! - [`watch`]: the stream of changes that a client watches.
 //! - [`peer`]: the streams that peers open.
 //! - [`scratch`]: names and values that only this process keeps, in memory.
 //! - [`verification`]: starts a verification or a compaction of the node's data.
@@ -17,4 +16,3 @@ pub(crate) mod peer;
 mod requests;
 pub(crate) mod scratch;
 pub(crate) mod verification;
-pub(crate) mod watch;

@@ -24,6 +24,8 @@ use wire::v1;
 /// For requests without a timeout.
 const TIMEOUT_DEFAULT_MS: u32 = 10_000;
 const TIMEOUT_MAX_MS: u32 = 300_000;
+/// What each partition of a range takes while it is read.
+const PART_BYTES: usize = 512;
 
 /// Requests with their numbers, by shard.
 type ByShard = Vec<Vec<(u64, ClientRequest)>>;
@@ -147,12 +149,14 @@ pub(super) async fn call(admission: &Admission, principal: &Principal, request: 
     (v1::Response { epoch, ..responses::to_wire(number, response) }, memory)
 }
 
-/// Approximate bytes of memory that a pending request takes. Reads count as 0, so that a flood of writes doesn't hold them up.
+/// Approximate bytes of memory that a pending request takes. Most reads count as 0, so that a flood of writes doesn't hold them up.
 fn request_bytes(request: &v1::Request) -> usize {
-    use v1::request::Operation::{Put, Transact, TransactAllOrNothing};
+    use v1::request::Operation::{Put, ReadRange, Transact, TransactAllOrNothing, TransactWithRanges};
     match &request.operation {
         Some(Put(put)) => put.key.len() + put.value.len(),
         Some(Transact(transact) | TransactAllOrNothing(transact)) => transact.encoded_len(),
+        Some(TransactWithRanges(transact)) => transact.encoded_len(),
+        Some(ReadRange(read)) => read.partitions.len() * PART_BYTES,
         _ => 0,
     }
 }

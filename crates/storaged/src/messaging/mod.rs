@@ -1,7 +1,7 @@
 //! The messages that the parts of a node send each other, and the queues in which they wait.
 //!
 //! - [`shard_inbox`]: everything that reaches a shard, such as a [`client_request`] and its [`reply_to`].
-//! - [`outbox`]: what shards send to clients, watchers and peers. [`codec`] translates messages for peers to and from protobuf.
+//! - [`outbox`]: what shards send to clients and peers. [`codec`] translates messages for peers to and from protobuf.
 //! - [`reports`]: what the node reports to the viewleaders.
 //! - [`session_state`], [`fencing_tokens`]: what the node has learned from the viewleaders.
 //! - [`promise_counter`], [`voucher`]: the state of the shards that is needed to confirm reads.

@@ -1,8 +1,10 @@
 //! Where the answer to a request goes, and the error messages for requests that have failed.
 
 use crate::messaging::outbox::client::ClientOutbox;
+use dispatcher::memory::Held;
 use dispatcher::{Failure, Response, ResponseSlot};
-use std::sync::Arc;
+use replcore::{Answer, Gathering};
+use std::sync::{Arc, Mutex, PoisonError};
 use types::{ErrorCode, NodeId, PartitionId, View};
 
 #[derive(Debug)]
@@ -11,6 +13,35 @@ pub(crate) enum ReplyTo {
     Stream(Arc<ClientOutbox>, u64),
     /// A single call, which has come through the dispatcher or over gRPC.
     Call(ResponseSlot),
+    /// One of the partitions in a read of a range.
+    Part(Arc<Mutex<Whole>>, PartitionId),
+}
+
+/// P74 (one request for each node): a read of a range that waits for its partitions.
+#[derive(Debug)]
+pub(crate) struct Whole {
+    gathering: Gathering<Failure>,
+    /// `None` once it is answered.
+    reply_to: Option<ReplyTo>,
+    memory: Held,
+}
+
+impl Whole {
+    pub(crate) fn new(reply_to: ReplyTo, gathering: Gathering<Failure>) -> Arc<Mutex<Whole>> {
+        Arc::new(Mutex::new(Whole { gathering, reply_to: Some(reply_to), memory: Held::default() }))
+    }
+
+    /// Returns the response to the client after the last partition.
+    fn add(&mut self, partition: PartitionId, part: Response) -> Option<(ReplyTo, Response)> {
+        let has_items = matches!(&part.result, Ok(Answer::Page(page)) if !page.items.is_empty());
+        let result = match has_items && !self.reply_to.as_ref()?.has_room(self.gathering.bytes()) {
+            true => Err(Failure::new(ErrorCode::Overloaded, explanation(ErrorCode::Overloaded))),
+            false => part.result,
+        };
+        let whole = self.gathering.add(partition, result);
+        self.memory.set(self.gathering.bytes());
+        whole.and_then(|result| Some((self.reply_to.take()?, Response { node: part.node, result })))
+    }
 }
 
 impl ReplyTo {
@@ -23,7 +54,17 @@ impl ReplyTo {
                 slot.fill(response);
                 None
             }
+            ReplyTo::Part(whole, partition) => {
+                let (reply_to, response) =
+                    whole.lock().unwrap_or_else(PoisonError::into_inner).add(partition, response)?;
+                reply_to.send(response)
+            }
         }
+    }
+
+    /// Whether the client's request is answered with this response.
+    pub(crate) fn is_last_open(&self) -> bool {
+        if let ReplyTo::Part(whole, _) = self { Arc::strong_count(whole) == 1 } else { true }
     }
 
     pub(crate) fn send_now(self, response: Response) {
@@ -37,6 +78,8 @@ impl ReplyTo {
         match self {
             ReplyTo::Stream(outbox, _) => outbox.has_room_for_answer(more, 0),
             ReplyTo::Call(slot) => slot.has_room(more),
+            // Its whole decides when the page is read.
+            ReplyTo::Part(..) => true,
         }
     }
 }

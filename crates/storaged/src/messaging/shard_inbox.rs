@@ -3,7 +3,8 @@
 use crate::messaging::apply_scope::ApplyScope;
 use crate::messaging::client_request::ClientRequest;
 use crate::messaging::outbox::client::ClientOutbox;
-use crate::messaging::outbox::watcher::{Subscription, WatcherOutbox};
+use crate::messaging::reply_to::ReplyTo;
+use crate::watches::FeedInput;
 use dispatcher::ResponseSlot;
 use engine::Keyspace;
 use replcore::{Event, Message, PersistIndex, TransactionMessage};
@@ -29,6 +30,8 @@ pub(crate) enum ShardInput {
     ClientRequests { outbox: Arc<ClientOutbox>, requests: Vec<(u64, ClientRequest)> },
     /// A single call.
     ClientRequest(ResponseSlot, ClientRequest),
+    /// This shard's partitions in a read of a range that another shard has received.
+    RangeParts(Vec<(ReplyTo, ClientRequest)>),
     /// One peer's batch, in the order in which the peer sent it.
     PeerMessages { from: NodeId, messages: Vec<(PartitionId, Message)> },
     /// Messages for the primaries of these partitions, from the primaries of other partitions.
@@ -59,12 +62,8 @@ pub(crate) enum ShardInput {
     HoldWrites { hold: u64, release: bool, answer: oneshot::Sender<HeldWrites> },
     /// Asks for the transactions whose writes readers are waiting for.
     HidingAttempts(oneshot::Sender<Vec<types::AttemptId>>),
-    /// A client's new subscriptions.
-    Watch { watcher: Arc<WatcherOutbox>, subscriptions: Vec<Subscription> },
-    /// A watcher's queue was full, and can take changes again.
-    WatcherHasRoom(Arc<WatcherOutbox>),
-    /// Send a watcher its position in the log, or drop the watcher if its client has gone.
-    ReportWatchProgress(Arc<WatcherOutbox>),
+    /// From a stream of watches.
+    Watch(FeedInput),
     /// Answer the pending requests, then end.
     Stop,
 }
@@ -151,6 +150,13 @@ impl ShardHandle {
         self.inputs.try_send(input).is_ok()
     }
 
+    /// Returns the parts if the queue is full.
+    pub(crate) fn offer_parts(&self, parts: Vec<(ReplyTo, ClientRequest)>) -> Vec<(ReplyTo, ClientRequest)> {
+        let Ok(place) = self.inputs.try_reserve() else { return parts };
+        place.send(ShardInput::RangeParts(parts));
+        Vec::new()
+    }
+
     /// Sends an input, and waits while the queue is full.
     pub(crate) async fn send(&self, input: ShardInput) {
         // A shard ends only when the node ends.
@@ -193,6 +199,18 @@ impl Shards {
     pub(crate) async fn broadcast(&self, input: impl Fn() -> ShardInput) {
         for shard in self.0.iter() {
             shard.send(input()).await;
+        }
+    }
+
+    /// Gives each shard its own subscriptions, and all shards any other input.
+    pub(crate) async fn feed(&self, input: FeedInput) {
+        let FeedInput::Subscribe(watcher, subscriptions) = input else {
+            return self.broadcast(|| ShardInput::Watch(input.clone())).await;
+        };
+        let mut by_shard: BTreeMap<usize, Vec<_>> = BTreeMap::new();
+        subscriptions.into_iter().for_each(|it| by_shard.entry(self.index_of(it.partition)).or_default().push(it));
+        for (index, subscriptions) in by_shard {
+            self.at(index).send(ShardInput::Watch(FeedInput::Subscribe(watcher.clone(), subscriptions))).await;
         }
     }
 

@@ -52,9 +52,11 @@ pub(crate) fn route(
         |partition, code, detail: Option<&str>| Route::Refused(refusal(own, Some(view), partition, code, detail));
     let is_forwarded = forwarded_for.is_some();
     let permitted = match forwarded_for {
-        None => principal.check_shared(&operation.action()),
+        None => operation.actions().try_for_each(|action| principal.check_shared(&action)),
         // What counts are the permissions of the user, not those of the node that has forwarded the request.
-        Some(sender) => principal.acting_for(sender).and_then(|mut sender| sender.check(&operation.action())),
+        Some(sender) => principal
+            .acting_for(sender)
+            .and_then(|mut sender| operation.actions().try_for_each(|action| sender.check(&action))),
     };
     if let Err(denied) = permitted {
         return refused(None, ErrorCode::Refused, Some(&denied.to_string()));
@@ -68,6 +70,13 @@ pub(crate) fn route(
         && keys.iter().any(|key| view.partition_of(key) != partition)
     {
         let detail = "these keys belong to several partitions; collect them from each partition alone";
+        return refused(Some(partition), ErrorCode::Invalid, Some(detail));
+    }
+    // P76 (ranges in transactions): only the home checks and locks them.
+    let is_at_home =
+        |prefix| view.partition_count.tag_of_prefix(prefix).is_some() && view.partition_of(prefix) == partition;
+    if !operation.ranges().iter().all(|listed| is_at_home(&listed.range.prefix)) {
+        let detail = "a transaction's ranges need a hash tag, and its first key must have that tag too";
         return refused(Some(partition), ErrorCode::Invalid, Some(detail));
     }
     if let ClientOperation::Transact(transaction, ..) = &operation

@@ -1,7 +1,6 @@
 //! Carries out what replicas ask for: at once, or collected until the burst ends.
 
 use super::ticks::state::TICK_MS;
-use super::watch_feeds::LogReader;
 use super::worker::Shard;
 use crate::messaging::reports::incidents::Stuck;
 use crate::messaging::reports::serving::Followers;
@@ -9,6 +8,7 @@ use crate::messaging::shard_inbox::Completion;
 use crate::store::engine_threads::applier::SnapshotPart;
 use crate::store::engine_threads::scan_reader::ScanPage;
 use crate::store::engine_threads::snapshot_reader::SnapshotPage;
+use crate::watches::LogReader;
 use engine::Keyspace;
 use replcore::{Effect, Event};
 use types::{ErrorCode, PartitionId, Term};
@@ -75,7 +75,7 @@ impl Shard {
         }
         self.context.reports.serving.set_term(partition, term.zip(Some(followers)), std::time::Instant::now());
         if term.is_none() {
-            self.feeds.end(slot, ErrorCode::NotPrimary);
+            self.feeds.end(partition, ErrorCode::NotPrimary);
             self.expiry.timers.end(slot);
         }
     }
@@ -94,8 +94,12 @@ impl Shard {
         if self.catch_up.take_finished() {
             self.context.shards.at(self.context.index).set_caught_up();
         }
-        let reader = LogReader { clock: &self.context.clock, offset: self.context.session_state.version_offset() };
-        self.feeds.catch_up(reader, |slot| Some(&self.replicas.get(slot)?.replica));
+        let agreed_ms = &|| self.context.clock.agreed_ms();
+        let reader = LogReader { agreed_ms, offset: self.context.session_state.version_offset() };
+        self.feeds.catch_up(reader, |partition| match self.replicas.get(self.context.slot_of(partition)) {
+            _ if self.requests.is_stopping() => Err(ErrorCode::ShuttingDown),
+            hosted => hosted.map(|hosted| &hosted.replica).ok_or(ErrorCode::NotPrimary),
+        });
         if self.feeds.wants_to_wake() {
             // This shard holds the receiver.
             let _sent = self.completions.send(Completion::CatchUpWatchers);
@@ -133,8 +137,9 @@ impl Shard {
     /// Updates the shard's bookkeeping for a replica after its flush, and sends new changes to its watchers.
     fn settle(&mut self, slot: usize) {
         let Some(hosted) = self.replicas.get_mut(slot) else { return };
-        let reader = LogReader { clock: &self.context.clock, offset: self.context.session_state.version_offset() };
-        self.feeds.feed(slot, &hosted.replica, reader);
+        let agreed_ms = &|| self.context.clock.agreed_ms();
+        let reader = LogReader { agreed_ms, offset: self.context.session_state.version_offset() };
+        self.feeds.feed(&hosted.replica, reader);
         self.catch_up.on_flushed(slot, &hosted.replica);
         self.ticker.add_if_needed(slot, hosted);
         // The viewleader waits for a learner to catch up, so this is reported at once. Other changes are reported with the ticks,

@@ -55,7 +55,8 @@ mod tests;
 mod ticks;
 mod views;
 mod waiting_room;
-mod watch_feeds;
+#[cfg(test)]
+mod watch_tests;
 mod withheld_data;
 mod worker;
 

@@ -4,7 +4,6 @@ use super::test_bench::{Bench, FAR, ME, get};
 use crate::basics::clock::Moment;
 use crate::messaging::apply_scope::ApplyScope;
 use crate::messaging::client_request::ClientRequest;
-use crate::messaging::outbox::watcher::{Filter, Subscription, WatcherOutbox};
 use crate::messaging::shard_inbox::{AppliedPositions, ShardInput};
 use crate::store::disk_space::Room;
 use bytes::Bytes;
@@ -15,17 +14,16 @@ use futures::FutureExt;
 use futures::future::poll_fn;
 use replcore::{Answer, Body, MemoryBudget, MemoryUse};
 use std::io::ErrorKind;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use types::{
-    Condition, EntryId, ErrorCode, Fence, FencingToken, Generation, Lifetime, Mutation, MutationKind, NodeId,
-    PartitionCount, PartitionId, RequestId, Seq, Stamp, Transaction, TransactionOperation,
+    Condition, EntryId, ErrorCode, Fence, FencingToken, Generation, Mutation, MutationKind, NodeId, PartitionCount,
+    PartitionId, RequestId, Seq, Stamp, Transaction, TransactionOperation,
 };
 use wal::SegmentNumber;
 use wire::requests::ClientOperation;
 
-fn put(number: u64, partition: u32, key: &str, value: &'static str) -> ClientRequest {
+pub(super) fn put(number: u64, partition: u32, key: &str, value: &'static str) -> ClientRequest {
     let kind = MutationKind::Put(Bytes::from_static(value.as_bytes()));
     let mutation =
         Mutation { key: Bytes::copy_from_slice(key.as_bytes()), kind, condition: Condition::None, fence: None };
@@ -363,6 +361,7 @@ async fn a_transaction_spans_partitions_of_one_shard() {
         Box::new(transaction),
         types::OnFailure::Cancel,
         Default::default(),
+        Vec::new(),
         id,
         Stamp(Environment::default().wall_clock_ms()),
     );
@@ -372,87 +371,6 @@ async fn a_transaction_spans_partitions_of_one_shard() {
     for (partition, key) in [(0, &home), (2, &other)] {
         assert!(matches!(bench.ask(get(partition, key)).await, Answer::Found(_)), "{key}");
     }
-}
-
-/// Guards against a slow watcher that delays others, fills the memory, or misses changes.
-#[tokio::test]
-async fn a_slow_watcher_reads_the_log_later() {
-    let bench = Bench::serving().await;
-    let (slow, quick) =
-        (Arc::new(WatcherOutbox::new(Filter::Prefix(Bytes::new()))), Arc::new(WatcherOutbox::new(key_filter("k"))));
-    let subscriptions = vec![Subscription { number: 7, partition: PartitionId(2), after: Seq(0) }];
-    for watcher in [&slow, &quick] {
-        bench.shard.send(ShardInput::Watch { watcher: watcher.clone(), subscriptions: subscriptions.clone() }).await;
-        assert_eq!(poll_fn(|context| watcher.poll_parts(context)).await.unwrap()[0].through, 1, "the term's own entry");
-    }
-    // More than a queue holds, and no client reads.
-    let large: &'static str = "v".repeat(100 << 10).leak();
-    for number in 0..30 {
-        bench.ask(put(number, 2, if number == 29 { "k" } else { "other" }, large)).await;
-    }
-    let mut told = Vec::new();
-    while told.is_empty() {
-        // Parts without changes may arrive first.
-        told.extend(
-            poll_fn(|context| quick.poll_parts(context)).await.unwrap().into_iter().flat_map(|part| part.changes),
-        );
-    }
-    assert_eq!(told.len(), 1, "the quick watcher hears at once, and only of its key");
-    let room = tokio::spawn({
-        let (slow, shard) = (slow.clone(), bench.shard.clone());
-        async move {
-            slow.has_room().await;
-            shard.send(ShardInput::WatcherHasRoom(slow)).await;
-        }
-    });
-    let (mut versions, mut after) = (Vec::new(), 1);
-    while versions.len() < 30 {
-        for part in poll_fn(|context| slow.poll_parts(context)).await.unwrap() {
-            assert_eq!((part.after, part.subscription), (after, 7), "a part begins where the last one ended");
-            after = part.through;
-            versions.extend(part.changes.iter().map(|change| change.version));
-        }
-    }
-    room.await.unwrap();
-    assert!(versions.into_iter().eq(2..=31));
-    bench.shard.send(ShardInput::Stop).await;
-    assert!(
-        poll_fn(|context| slow.poll_parts(context)).await.unwrap().last().unwrap().end.is_some(),
-        "the watcher hears of the end"
-    );
-}
-
-fn key_filter(key: &'static str) -> Filter {
-    Filter::Key(Bytes::from_static(key.as_bytes()))
-}
-
-/// Guards against a key that outlives its TTL, and against one that expires because an earlier version had a TTL.
-#[tokio::test]
-async fn a_key_expires_after_its_ttl() {
-    let bench = Bench::serving().await;
-    let watcher = Arc::new(WatcherOutbox::new(Filter::Prefix(Bytes::new())));
-    let subscriptions = vec![Subscription { number: 1, partition: PartitionId(1), after: Seq(0) }];
-    bench.shard.send(ShardInput::Watch { watcher: watcher.clone(), subscriptions }).await;
-    let expiring = |number, key: &str| {
-        let mut request = put(number, 1, key, "value");
-        let ClientOperation::Mutate(mutation, ..) = &mut request.operation else { panic!("a put is a mutation") };
-        mutation.kind =
-            MutationKind::PutExpiring { value: Bytes::from_static(b"value"), lifetime: Lifetime::Milliseconds(20) };
-        request
-    };
-    // In one burst, so that no time passes between them.
-    bench.send(vec![expiring(1, "stays"), put(2, 1, "stays", "value")]).await;
-    assert_eq!(bench.answers().await.len(), 2);
-    bench.ask(expiring(3, "goes")).await;
-    let mut deleted = Vec::new();
-    while deleted.is_empty() {
-        let told =
-            poll_fn(|context| watcher.poll_parts(context)).await.unwrap().into_iter().flat_map(|part| part.changes);
-        deleted.extend(told.filter(|change| change.value.is_none()).map(|change| change.key));
-    }
-    assert_eq!(deleted, ["goes"]);
-    assert!(matches!(bench.ask(get(1, "goes")).await, Answer::NotFound));
-    assert!(matches!(bench.ask(get(1, "stays")).await, Answer::Found(_)));
 }
 
 /// Guards against a shard that serves nothing while one read waits for the disk, and against a request that waits for ever.

@@ -6,7 +6,6 @@ use crate::basics::identity::AcceptedIdentity;
 use crate::basics::node_metrics::ShardMetrics;
 use crate::messaging::fencing_tokens::FencingTokens;
 use crate::messaging::outbox::peer::PeerOutboxes;
-use crate::messaging::outbox::watcher::{Subscription, WatcherOutbox};
 use crate::messaging::promise_counter::PromiseCounter;
 use crate::messaging::reply_to::ReplyTo;
 use crate::messaging::reports::Reports;
@@ -27,7 +26,6 @@ use crate::shard::replicas::Replicas;
 use crate::shard::requests::state::Requests;
 use crate::shard::slow_requests::SlowRequests;
 use crate::shard::ticks::state::{TICK_MS, Ticker};
-use crate::shard::watch_feeds::WatchFeeds;
 use crate::store::disk::segment_index::SegmentIndex;
 use crate::store::disk::shared_log::SharedLog;
 use crate::store::disk_space::DiskSpace;
@@ -36,6 +34,7 @@ use crate::store::engine_threads::prefetcher::Prefetcher;
 use crate::store::engine_threads::scan_reader::ScanReader;
 use crate::store::engine_threads::snapshot_reader::SnapshotReader;
 use crate::store::memory_account::MemoryAccount;
+use crate::watches::WatchFeeds;
 use engine::Engine;
 use replcore::{Effect, Event, Replica, Settings};
 use std::pin::pin;
@@ -82,6 +81,12 @@ pub(crate) struct ShardContext {
     pub(crate) failure: Arc<NodeFailure>,
     pub(crate) clock: Clock,
     pub(crate) disk_space: watch::Receiver<DiskSpace>,
+}
+
+impl ShardContext {
+    pub(super) fn slot_of(&self, partition: PartitionId) -> usize {
+        partition.0 as usize / self.count
+    }
 }
 
 /// A replica that was found on disk.
@@ -227,14 +232,15 @@ impl Shard {
             ShardInput::ClientRequests { outbox, requests } => {
                 self.metrics.requests(requests.len());
                 for (number, request) in requests {
-                    self.admit(ReplyTo::Stream(outbox.clone(), number), request, None);
+                    self.receive(ReplyTo::Stream(outbox.clone(), number), request);
                 }
                 self.output.send_receipt(outbox);
             }
             ShardInput::ClientRequest(slot, request) => {
                 self.metrics.requests(1);
-                self.admit(ReplyTo::Call(slot), request, None);
+                self.receive(ReplyTo::Call(slot), request);
             }
+            ShardInput::RangeParts(parts) => parts.into_iter().for_each(|(to, part)| self.admit(to, part, None)),
             ShardInput::PeerMessages { from, messages } => {
                 self.metrics.messages_received(messages.len());
                 for (partition, message) in messages {
@@ -263,9 +269,7 @@ impl Shard {
             ShardInput::HidingAttempts(answer) => {
                 let _gone = answer.send(self.replicas.iter().flat_map(|it| it.replica.hiding_attempts()).collect());
             }
-            ShardInput::Watch { watcher, subscriptions } => self.watch(&watcher, subscriptions),
-            ShardInput::WatcherHasRoom(watcher) => self.feeds.has_room(&watcher),
-            ShardInput::ReportWatchProgress(watcher) => self.feeds.report_progress(&watcher),
+            ShardInput::Watch(input) => self.feeds.on_input(input),
             ShardInput::Stop => {
                 self.feeds.end_all(ErrorCode::ShuttingDown);
                 self.requests.stop(self.now);
@@ -293,23 +297,10 @@ impl Shard {
         }
     }
 
-    fn watch(&mut self, watcher: &Arc<WatcherOutbox>, subscriptions: Vec<Subscription>) {
-        for subscription in subscriptions {
-            let slot = self.slot_of(subscription.partition);
-            if self.requests.is_stopping() {
-                watcher.refuse(subscription, ErrorCode::ShuttingDown, "the node is stopping; watch at another node");
-            } else if self.replicas.get(slot).is_none() {
-                watcher.refuse(subscription, ErrorCode::NotPrimary, "this node has no replica; watch at the primary");
-            } else {
-                self.feeds.subscribe(slot, watcher, subscription);
-            }
-        }
-    }
-
     // ------------------------------------------------------------------------------------------------ replicas
 
     pub(super) fn slot_of(&self, partition: PartitionId) -> usize {
-        partition.0 as usize / self.context.count
+        self.context.slot_of(partition)
     }
 
     pub(super) fn partition_at(&self, slot: usize) -> PartitionId {

@@ -5,6 +5,7 @@
 
 use crate::messaging::apply_scope::ApplyScope;
 use crate::store::write_pace::WritePace;
+use dispatcher::memory::WATCHES;
 use replcore::{MemoryBudget, MemoryUse};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -42,7 +43,7 @@ impl MemoryAccount {
     }
 
     pub(crate) fn budget(&self) -> MemoryBudget {
-        MemoryBudget { bytes: self.bytes, index: self.index.load(Ordering::Relaxed) }
+        MemoryBudget { bytes: self.bytes, index: self.index.load(Ordering::Relaxed).saturating_add(WATCHES.used()) }
     }
 
     /// Sets the memory that the engine's index takes.

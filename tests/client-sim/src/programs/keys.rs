@@ -1,29 +1,15 @@
 //! Programs that read and write keys.
 
-use super::{Process, Promised};
+use super::ledger::{SignUp, Write};
+use super::process::{Process, Promised};
 use crate::world::{locked, ms};
 use client::{Error, PutOutcome};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use types::{Condition, Seq};
+use types::Condition;
 
 /// How long a near client may take to get around a node that it can't reach, or to get over lost answers.
 const DETOUR_MAX: Duration = ms(1000);
-
-/// A transaction that writes `mark` if it succeeds.
-pub(super) struct SignUp {
-    mark: String,
-    /// What its program was told. `None` if that is unknown.
-    has_succeeded: Option<bool>,
-}
-
-/// An acknowledged write of a key that is watched.
-#[derive(Clone)]
-pub(super) struct Write {
-    pub(super) key: String,
-    pub(super) version: Seq,
-    pub(super) at: Instant,
-}
 
 pub(crate) async fn wait_for_cluster(judge: &Process) {
     while !matches!(judge.client.count("").await, Ok(0)) {

@@ -1,6 +1,6 @@
 //! A program that moves more data than its line carries in a second.
 
-use super::Process;
+use super::process::Process;
 use crate::network::Line;
 use crate::world::ms;
 use bytes::Bytes;

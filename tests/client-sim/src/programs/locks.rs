@@ -1,12 +1,11 @@
 //! Programs that take leases and locks.
 
-use super::{Process, TIMEOUT};
+use super::process::{Process, TIMEOUT};
 use crate::world::{locked, ms};
 use bytes::Bytes;
 use client::{Error, HeldLock, Lease, LockRequest, PutOutcome};
 use futures::future::join_all;
-use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use types::{Condition, Fence};
@@ -14,22 +13,6 @@ use types::{Condition, Fence};
 /// Long enough to find another way to the leader.
 const SAFE_TTL: Duration = Duration::from_secs(6);
 const LONG_TTL: Duration = Duration::from_secs(600);
-
-/// A number that is only changed under a lock.
-#[derive(Default)]
-pub(super) struct Counter {
-    /// The leases of the programs that have got the lock, and have not let it go.
-    holders: Vec<Weak<Lease>>,
-    acknowledged: BTreeSet<u64>,
-}
-
-impl Counter {
-    /// How many programs believe that they hold the lock.
-    fn believers(&mut self) -> usize {
-        self.holders.retain(|holder| holder.strong_count() > 0);
-        self.holders.iter().filter_map(Weak::upgrade).filter(|lease| lease.is_held()).count()
-    }
-}
 
 impl Process {
     /// A call of `lock` that has a limit on its wait.

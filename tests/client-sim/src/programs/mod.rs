@@ -2,101 +2,11 @@
 
 pub(crate) mod keys;
 pub(crate) mod large_values;
+mod ledger;
+pub(crate) mod lists;
 pub(crate) mod locks;
+mod process;
 pub(crate) mod watches;
 
-use crate::network::{Host, Network};
-use crate::world::World;
-use client::{Client, Connector, Coordination, Error, Leaders, Options};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
-
-/// Of each call.
-const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// What a process may expect. Each level includes those before it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Promised {
-    /// What it is told is true, and calls end in time.
-    Safety,
-    /// Its calls succeed, and it keeps its locks.
-    Progress,
-    /// It soon leaves a server that is silent.
-    Speed,
-}
-
-/// What all programs have been told.
-#[derive(Default)]
-pub(crate) struct Ledger {
-    is_closed: AtomicBool,
-    counter: Mutex<locks::Counter>,
-    sign_ups: Mutex<Vec<keys::SignUp>>,
-    writes: Mutex<Vec<keys::Write>>,
-}
-
-impl Ledger {
-    /// The faults are over, and the programs may end.
-    pub(crate) fn close(&self) {
-        self.is_closed.store(true, Ordering::Relaxed);
-    }
-}
-
-/// A process with its clients.
-pub(crate) struct Process {
-    world: World,
-    network: Network,
-    host: Host,
-    promised: Promised,
-    ledger: Arc<Ledger>,
-    client: Client,
-    coordination: Coordination,
-}
-
-impl Process {
-    pub(crate) async fn start(
-        world: World,
-        network: &Network,
-        host: Host,
-        addresses: &[String],
-        promised: Promised,
-        ledger: Arc<Ledger>,
-    ) -> Option<Process> {
-        let connect = async {
-            let leaders = Leaders::through(Connector::default().dialing(network.seen_from(host)), addresses)?;
-            let client = Client::connect_through(leaders.clone(), Options { timeout: TIMEOUT }).await?;
-            Ok::<_, Error>((client, Coordination::through(leaders, TIMEOUT)?))
-        };
-        let connected = world.in_time("connecting", TIMEOUT, connect).await?;
-        let failed = |error: &Error| world.violated("progress", format!("{host} can't connect: {error}"));
-        let (client, coordination) = connected.inspect_err(failed).ok()?;
-        Some(Process { world, network: network.clone(), host, promised, ledger, client, coordination })
-    }
-
-    fn goes_on(&self) -> bool {
-        !self.ledger.is_closed.load(Ordering::Relaxed)
-    }
-
-    /// Makes a call that has to end in time.
-    async fn try_call<T>(&self, what: &str, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let outcome = self.world.in_time(&format!("{what} at {}", self.host), TIMEOUT, call).await;
-        let outcome = outcome.unwrap_or_else(|| Err(Error::Unknown { message: "it was cancelled".to_owned() }));
-        outcome.inspect_err(|error| self.world.note(format_args!("{}: {what}: {error}", self.host)))
-    }
-
-    /// Makes a call that also has to succeed, if progress is promised.
-    async fn call<T>(&self, what: &str, call: impl Future<Output = Result<T, Error>>) -> Option<T> {
-        self.try_call(what, call).await.inspect_err(|error| self.failed("progress", &format!("{what}: {error}"))).ok()
-    }
-
-    /// For what only an outage excuses.
-    fn failed(&self, promise: &'static str, what: &str) {
-        if self.promised >= Promised::Progress {
-            self.violated(promise, what);
-        }
-    }
-
-    fn violated(&self, promise: &'static str, what: &str) {
-        self.world.violated(promise, format!("{}: {what}", self.host));
-    }
-}
+pub(crate) use ledger::Ledger;
+pub(crate) use process::{Process, Promised};

@@ -1,6 +1,6 @@
 //! A program that keeps a cache with a watch.
 
-use super::Process;
+use super::process::Process;
 use crate::world::{locked, ms};
 use bytes::Bytes;
 use client::{WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};

@@ -1,44 +1,11 @@
 //! The cluster: three real viewleaders, and three storage nodes that are little more than real replicas.
 
+mod cluster;
+mod hosts;
 mod node;
 mod services;
 mod session;
 mod viewleaders;
 
-use crate::network::{Host, Network};
-use crate::world::{World, locked};
-use daemon::Environment;
-use std::path::Path;
-use std::sync::{Arc, Mutex};
-
-pub(crate) const VIEWLEADERS: [Host; 3] = ["v1", "v2", "v3"];
-pub(crate) const NODES: [Host; 3] = ["n1", "n2", "n3"];
-const PARTITIONS: u32 = 4;
-
-/// What the faults may know about the cluster.
-#[derive(Clone, Default)]
-pub(crate) struct Cluster {
-    /// The viewleader that has last accepted a node.
-    leader: Arc<Mutex<Host>>,
-}
-
-impl Cluster {
-    /// With `nodes_are_old`, the nodes know only the requests of release 0.6.
-    pub(crate) fn start(world: &World, network: &Network, directory: &Path, nodes_are_old: bool) -> Cluster {
-        let cluster = Cluster::default();
-        VIEWLEADERS.into_iter().for_each(|host| viewleaders::start(world.fork(), network, host, directory));
-        for node in node::start_all(network, nodes_are_old) {
-            services::serve(&node, network);
-            tokio::spawn(session::keep(node, cluster.clone()));
-        }
-        cluster
-    }
-
-    pub(crate) fn leader(&self) -> Host {
-        *locked(&self.leader)
-    }
-}
-
-fn environment(network: &Network, host: Host) -> Environment {
-    Environment { network: Some(network.seen_from(host)), ..Environment::default() }
-}
+pub(crate) use cluster::Cluster;
+pub(crate) use hosts::{NODES, VIEWLEADERS};

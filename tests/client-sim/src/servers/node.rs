@@ -1,7 +1,7 @@
 //! The thinnest storage node around real replicas. Its disk takes no time and loses nothing, and nothing is ever applied: all
 //! keys stay in the log.
 
-use super::{NODES, environment};
+use super::hosts::{NODES, environment};
 use crate::network::{Host, Network, address};
 use crate::world::{locked, ms};
 use bytes::Bytes;
@@ -9,12 +9,13 @@ use client::NodeStreams;
 use daemon::Environment;
 use dispatcher::{Failure, Response};
 use replcore::{
-    Answer, CommittedChanges, Effect, Event, FeedError, Proposal, Recovered, Replica, RequestDigest, RequestHandle,
-    Settings, State, StateDamaged, TransactionProposal,
+    Answer, Effect, Event, Gathering, Proposal, Recovered, Replica, RequestDigest, RequestHandle, Settings, State,
+    StateDamaged, TransactionProposal, VersionOffset,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use storaged::watches::{FeedInput, LogReader, WatchFeeds, WatchHost};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use types::{
@@ -26,6 +27,8 @@ use wire::v1;
 use wire::v1::node_message::Message as Report;
 
 const TICK: Duration = ms(20);
+
+const LOG_READER: LogReader<'_> = LogReader { agreed_ms: &|| 0, offset: VersionOffset(0) };
 
 pub(super) type Answers = mpsc::UnboundedSender<v1::Response>;
 
@@ -44,9 +47,12 @@ impl State for NothingApplied {
     }
 }
 
+#[derive(Clone)]
 struct Waiting {
     answers: Answers,
     number: u64,
+    /// If the partition is one of several in a read of a range.
+    whole: Option<Arc<Mutex<Gathering<ErrorCode>>>>,
     partition: PartitionId,
     deadline: Instant,
 }
@@ -58,6 +64,7 @@ pub(super) struct Inner {
     replicas: Vec<Replica>,
     waiting: BTreeMap<RequestHandle, Waiting>,
     last_handle: u64,
+    feeds: WatchFeeds,
     /// For the session.
     pub(super) reports: Vec<Report>,
     /// By partition: the term in which it is served here, or 0.
@@ -69,8 +76,6 @@ pub(super) struct Node {
     pub(super) is_old: bool,
     pub(super) environment: Environment,
     pub(super) view: watch::Sender<Arc<View>>,
-    /// Signals that more may be committed.
-    pub(super) stepped: watch::Sender<()>,
     pub(super) inner: Mutex<Inner>,
     forwarding: NodeStreams,
     mailboxes: BTreeMap<String, mpsc::UnboundedSender<Mail>>,
@@ -86,7 +91,6 @@ pub(super) fn start_all(network: &Network, is_old: bool) -> Vec<Arc<Node>> {
             host,
             is_old,
             view: watch::Sender::new(Arc::new(no_view)),
-            stepped: watch::Sender::default(),
             inner: Mutex::default(),
             forwarding: NodeStreams::through(environment.connector()),
             mailboxes: mailboxes.clone(),
@@ -152,15 +156,14 @@ impl Node {
         }
     }
 
-    pub(super) fn committed_after(&self, partition: PartitionId, after: Seq) -> Result<CommittedChanges, FeedError> {
-        let inner = locked(&self.inner);
-        let replica = inner.replicas.get(partition.0 as usize).ok_or(FeedError::Refused(ErrorCode::Unavailable))?;
-        replica.committed_after(after, usize::MAX)
-    }
-
     /// Passes a client's request to a replica, or on to the primary.
     pub(super) fn request(self: &Arc<Node>, request: v1::Request, answers: &Answers) {
         let mut operation = ClientOperation::from_wire(request.operation).expect("the library checks its requests");
+        if self.is_old && (matches!(operation, ClientOperation::ReadRange(_)) || !operation.ranges().is_empty()) {
+            let why = ClientOperation::from_wire(None).expect_err("an old node sees no operation").to_string();
+            let refusal = Response { node: NodeId(0), result: Err(Failure::new(ErrorCode::Invalid, why)) };
+            return drop(answers.send(storaged::response_to_wire(request.number, refusal)));
+        }
         if let (ClientOperation::Transact(_, _, log, ..), true) = (&mut operation, self.is_old) {
             *log = LogOutcome::IfChanged;
         }
@@ -183,14 +186,23 @@ impl Node {
             }
             _ => return self.answer(id, &answers, number, Answer::Error(ErrorCode::NotPrimary)),
         }
-        let handle = {
-            let mut inner = locked(&self.inner);
-            inner.last_handle += 1;
-            let handle = RequestHandle(inner.last_handle);
-            inner.waiting.insert(handle, Waiting { answers, number, partition, deadline: Instant::now() + patience });
-            handle
+        let waiting = Waiting { answers, number, whole: None, partition, deadline: Instant::now() + patience };
+        let ClientOperation::ReadRange(read) = operation else {
+            return self.step(partition, event_for(self.wait(waiting), operation, view.partition_count));
         };
-        self.step(partition, event_for(handle, operation, view.partition_count));
+        // The partitions that it doesn't lead refuse.
+        let whole = Some(Arc::new(Mutex::new(Gathering::new(read.query.purpose, read.partitions.len()))));
+        for (partition, at) in read.partitions {
+            let handle = self.wait(Waiting { whole: whole.clone(), partition, ..waiting.clone() });
+            self.step(partition, Event::read_range(handle, read.query.clone(), at));
+        }
+    }
+
+    fn wait(&self, waiting: Waiting) -> RequestHandle {
+        let inner = &mut *locked(&self.inner);
+        inner.last_handle += 1;
+        inner.waiting.insert(RequestHandle(inner.last_handle), waiting);
+        RequestHandle(inner.last_handle)
     }
 
     fn answer(&self, id: NodeId, answers: &Answers, number: u64, mut answer: Answer) {
@@ -215,7 +227,7 @@ impl Node {
             replica.step(Event::Flush, &NothingApplied, &mut effects);
             events.extend(effects.into_iter().filter_map(|effect| self.carry_out(inner, partition, effect)));
         }
-        self.stepped.send_replace(());
+        inner.replicas.get(partition.0 as usize).into_iter().for_each(|replica| inner.feeds.feed(replica, LOG_READER));
     }
 
     /// Returns the event that answers the effect at once.
@@ -234,10 +246,20 @@ impl Node {
                 post(view.primary(partition)?, partition, Event::FromPartition { message });
             }
             Effect::Reply { handle, answer } => {
-                let Waiting { answers, number, .. } = inner.waiting.remove(&handle)?;
-                self.answer(inner.id, &answers, number, answer);
+                let Waiting { answers, number, whole, .. } = inner.waiting.remove(&handle)?;
+                let answer = match (whole, answer) {
+                    (None, answer) => Ok(answer),
+                    (Some(whole), Answer::Error(code)) => locked(&whole).add(of, Err(code))?,
+                    (Some(whole), answer) => locked(&whole).add(of, Ok(answer))?,
+                };
+                self.answer(inner.id, &answers, number, answer.unwrap_or_else(Answer::Error));
             }
-            Effect::Serving { term } => drop(inner.serving.insert(partition, term.unwrap_or_default().0)),
+            Effect::Serving { term } => {
+                inner.serving.insert(partition, term.unwrap_or_default().0);
+                if term.is_none() {
+                    inner.feeds.end(of, ErrorCode::NotPrimary);
+                }
+            }
             Effect::ReportActivated { term } => {
                 inner.reports.push(Report::Activated(v1::Activated { partition, term: term.0 }));
             }
@@ -257,20 +279,37 @@ impl Node {
     }
 }
 
+impl WatchHost for Node {
+    fn view(&self) -> Arc<View> {
+        Node::view(self)
+    }
+
+    async fn send(&self, input: FeedInput) {
+        let Inner { feeds, replicas, .. } = &mut *locked(&self.inner);
+        feeds.on_input(input);
+        while feeds.wants_to_wake() {
+            feeds.woken();
+            feeds.catch_up(LOG_READER, |partition| replicas.get(partition.0 as usize).ok_or(ErrorCode::Unavailable));
+        }
+    }
+}
+
 fn event_for(handle: RequestHandle, operation: ClientOperation, partitions: PartitionCount) -> Event {
     let forget_before = Stamp(0);
     match operation {
         ClientOperation::Get(key) => Event::Read { handle, key },
         ClientOperation::Collect(keys) => Event::ReadKeys { handle, keys },
-        ClientOperation::Scan(_, query, _) => Event::ReadPage { handle, query },
+        ClientOperation::Scan(_, query, _) => Event::ReadPage { handle, query: query.into() },
+        ClientOperation::ReadRange(_) => unreachable!("it has an event for each partition"),
         ClientOperation::Mutate(mutation, id, stamp) => {
             let digest = RequestDigest::of_mutation(&mutation);
             Event::Mutate { handle, proposal: Proposal { id, digest, stamp, mutation, forget_before } }
         }
-        ClientOperation::Transact(transaction, on_failure, log, id, stamp) => {
+        ClientOperation::Transact(transaction, on_failure, log, ranges, id, stamp) => {
             let digest = RequestDigest::of_transaction(&transaction, on_failure);
             let (parts, logs_outcome) = (transaction.split(partitions), log == LogOutcome::Always);
-            let proposal = TransactionProposal { id, digest, stamp, parts, on_failure, logs_outcome, forget_before };
+            let proposal =
+                TransactionProposal { id, digest, stamp, parts, ranges, on_failure, logs_outcome, forget_before };
             Event::Transact { handle, proposal: Box::new(proposal) }
         }
     }

@@ -1,12 +1,12 @@
 //! A node's session with the leading viewleader.
 
+use super::hosts::VIEWLEADERS;
 use super::node::Node;
-use super::{Cluster, VIEWLEADERS};
 use crate::network::{Host, address};
 use crate::world::{locked, ms};
 use replcore::Event;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -19,9 +19,9 @@ use wire::v1::leader_message::Message as Down;
 use wire::v1::leaders_client::LeadersClient;
 use wire::v1::node_message::Message as Up;
 
-pub(super) async fn keep(node: Arc<Node>, cluster: Cluster) {
+pub(super) async fn keep(node: Arc<Node>, leader: Arc<Mutex<Host>>) {
     for viewleader in VIEWLEADERS.into_iter().cycle() {
-        hold(&node, viewleader, &cluster).await;
+        hold(&node, viewleader, &leader).await;
         sleep(ms(20)).await;
     }
 }
@@ -42,7 +42,7 @@ fn registration(node: &Node) -> v1::Register {
 }
 
 /// Returns when the session ends.
-async fn hold(node: &Node, viewleader: Host, cluster: &Cluster) -> Option<()> {
+async fn hold(node: &Node, viewleader: Host, leader: &Mutex<Host>) -> Option<()> {
     let (up, outbound) = mpsc::unbounded_channel();
     let send = |message| up.send(v1::NodeMessage { message: Some(message) }).ok();
     send(Up::Register(registration(node)))?;
@@ -56,7 +56,7 @@ async fn hold(node: &Node, viewleader: Host, cluster: &Cluster) -> Option<()> {
     let view = View::try_from(registered.view?).ok()?;
     node.accepted(types::NodeId(registered.node), Epoch(registered.accepted_at), view.partition_count);
     node.learn(view);
-    *locked(&cluster.leader) = viewleader;
+    *locked(leader) = viewleader;
     let (mut heartbeats, mut heard_at, mut told) = (interval(HEARTBEAT_EVERY), Instant::now(), BTreeMap::new());
     while heard_at.elapsed() < SESSION_SILENCE_MAX {
         tokio::select! {

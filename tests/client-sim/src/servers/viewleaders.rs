@@ -1,6 +1,6 @@
 //! Real viewleaders, with their logs on a real disk.
 
-use super::{PARTITIONS, VIEWLEADERS, environment};
+use super::hosts::{PARTITIONS, VIEWLEADERS, environment};
 use crate::network::{Host, Network, address};
 use crate::world::{World, ms};
 use futures::future::BoxFuture;

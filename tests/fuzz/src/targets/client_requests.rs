@@ -46,19 +46,22 @@ fn seeds() -> Vec<Vec<u8>> {
         names_only: true,
         with_lifetimes: false,
     };
+    let range = types::KeyRange::of_prefix("{tag}/".into()).after(b"{tag}/a").before("{tag}/z".into());
+    let (on_failure, log) = (types::OnFailure::Cancel, wire::requests::LogOutcome::Always);
+    let transact =
+        |ranges| ClientOperation::Transact(Box::new(transaction.clone()), on_failure, log, ranges, id, stamp);
     let operations = [
         ClientOperation::Get(key.clone()),
         mutate(MutationKind::Put("value".into()), Condition::Value("old".into())),
         mutate(expiring(Lifetime::Milliseconds(5_000)), Condition::Present),
         mutate(expiring(Lifetime::Lease(LeaseId(3))), Condition::None),
         mutate(MutationKind::Delete, Condition::None),
-        ClientOperation::Transact(
-            Box::new(transaction),
-            types::OnFailure::Cancel,
-            wire::requests::LogOutcome::Always,
-            id,
-            stamp,
-        ),
+        transact(Vec::new()),
+        transact(vec![types::ListedRange::new(range.clone(), types::Seq(7))]),
+        ClientOperation::ReadRange(Box::new(wire::ranges::RangeRead {
+            query: types::RangeQuery::new(range, types::RangePurpose::List),
+            partitions: vec![(PartitionId(2), types::Seq(0)), (PartitionId(3), types::Seq(9))],
+        })),
         ClientOperation::Collect(vec![key.clone(), "other".into()]),
         ClientOperation::Scan(PartitionId(2), query, wire::requests::ExpiredKeys::Skip),
     ];

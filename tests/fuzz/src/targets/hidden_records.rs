@@ -98,6 +98,7 @@ impl Node {
             digest: replcore::RequestDigest::of_transaction(&Default::default(), Default::default()),
             stamp: Stamp(100_000),
             parts,
+            ranges: Vec::new(),
             on_failure: Default::default(),
             logs_outcome: false,
             forget_before: Stamp(40_000),

@@ -58,7 +58,7 @@ fn check(input: &[u8]) {
         let _refusal = browser_guard::refusal(&names, &Method::PUT, &Uri::from_static("/kvs/keys/k"), &headers);
     }
     let Ok(text) = std::str::from_utf8(input) else { return };
-    let watched = Watched { cluster: ClusterId(0), first: PartitionId(0), count: 4 };
+    let watched = Watched { cluster: ClusterId(0), first: PartitionId(0), count: 4, count_before: 4 };
     if let Some(cursor) = watched.parse(text) {
         assert_eq!(watched.parse(&watched.id(&cursor)), Some(cursor));
     }

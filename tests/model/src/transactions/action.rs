@@ -153,7 +153,16 @@ fn ask(state: &mut WorldState, number: u8, handle: RequestHandle) {
     let (transaction, on_failure) = (Transaction { then: then.to_vec(), ..Transaction::default() }, Default::default());
     let (parts, digest) = (transaction.split(count()), RequestDigest::of_transaction(&transaction, on_failure));
     let (logs_outcome, forget_before) = (false, Stamp(0));
-    let proposal = Box::new(TransactionProposal { id, digest, stamp, parts, on_failure, logs_outcome, forget_before });
+    let proposal = Box::new(TransactionProposal {
+        id,
+        digest,
+        stamp,
+        parts,
+        ranges: Vec::new(),
+        on_failure,
+        logs_outcome,
+        forget_before,
+    });
     step(state, home, vec![Event::Transact { handle, proposal }]);
 }
 

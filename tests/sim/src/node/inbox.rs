@@ -226,8 +226,12 @@ impl Node {
         let event = match &request.body {
             RequestBody::Get(key) => Event::read(handle, key.clone(), None),
             RequestBody::VouchedGet(key, term) => Event::read(handle, key.clone(), Some(*term)),
-            RequestBody::Page(query) => Event::ReadPage { handle, query: query.clone() },
-            RequestBody::PageToCount(query) => Event::ReadPageToCount { handle, query: query.clone() },
+            RequestBody::Page(query) => Event::ReadPage { handle, query: query.clone().into() },
+            RequestBody::PageToCount(query) => {
+                let mut query = types::RangeQuery::from(query.clone());
+                query.purpose = types::RangePurpose::Count;
+                Event::ReadPage { handle, query }
+            }
             RequestBody::Mutate { id, stamp, mutation } => {
                 let (id, stamp, mutation) = (*id, *stamp, mutation.clone());
                 let digest = RequestDigest::of_mutation(&mutation);
@@ -239,8 +243,16 @@ impl Node {
                 let digest = RequestDigest::of_transaction(transaction, on_failure);
                 // P71 (settled retries): clients of 0.6 don't ask for it.
                 let logs_outcome = request.attempt > 0 && !transaction.is_read_only() && id.counter % 3 != 0;
-                let proposal =
-                    TransactionProposal { id, digest, stamp, parts, on_failure, logs_outcome, forget_before };
+                let proposal = TransactionProposal {
+                    id,
+                    digest,
+                    stamp,
+                    parts,
+                    ranges: Vec::new(),
+                    on_failure,
+                    logs_outcome,
+                    forget_before,
+                };
                 Event::Transact { handle, proposal: Box::new(proposal) }
             }
             RequestBody::Collect(keys) => Event::ReadKeys { handle, keys: keys.clone() },

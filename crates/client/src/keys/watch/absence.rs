@@ -89,9 +89,9 @@ impl Failures {
         self.0.entry(partition).or_insert(Failure { first: now, last: now, is_behind: true }).is_behind = true;
     }
 
-    /// A node confirms no subscription, but it refuses one at once. So one that has lasted for a while works.
-    pub(super) fn retain(&mut self, has_lasted: impl Fn(PartitionId) -> bool) {
-        self.0.retain(|partition, _| !has_lasted(*partition));
+    /// A subscription works if it is live, or has lasted for a while: a node refuses one at once.
+    pub(super) fn retain(&mut self, works: impl Fn(PartitionId) -> bool) {
+        self.0.retain(|partition, _| !works(*partition));
     }
 
     pub(super) fn longest(&self) -> Option<Absence> {

@@ -2,15 +2,27 @@
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use types::{Lifetime, PartitionId, Seq};
+use types::{Lifetime, PartitionCount, PartitionId, Seq};
 
 /// Which keys to watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WatchTarget {
     /// One key.
     Key(Bytes),
-    /// All keys with this prefix. The empty prefix stands for all keys.
+    /// All keys with this prefix. The empty prefix stands for all keys. If it contains a hash tag, the changes of all its keys
+    /// come in the order in which they were made. Otherwise, that holds for each key.
     Prefix(Bytes),
+}
+
+impl WatchTarget {
+    /// The partitions that can have its keys, in ascending order. A complete [`Cursor`] has a position for each.
+    pub fn partitions(&self, count: PartitionCount) -> impl Iterator<Item = PartitionId> + use<> {
+        let (of_key, of_prefix) = match self {
+            WatchTarget::Key(key) => (Some(count.partition_of(key)), None),
+            WatchTarget::Prefix(prefix) => (None, Some(count.partitions_of_prefix(prefix))),
+        };
+        of_key.into_iter().chain(of_prefix.into_iter().flatten())
+    }
 }
 
 /// Where a watch begins.
@@ -18,7 +30,7 @@ pub enum WatchTarget {
 pub enum WatchFrom {
     /// With changes that are acknowledged after [`WatchEvent::Watching`].
     Now,
-    /// After a position that [`Watch::cursor`](crate::Watch::cursor) returned. Partitions that the cursor does not
+    /// After a position that [`Watch::cursor`](crate::Watch::cursor) or a [list](crate::Listing) returned. Partitions that the cursor does not
     /// contain are watched from now on.
     After(Cursor),
     /// With the current values ([`WatchEvent::Present`]), followed by every change.

@@ -9,7 +9,11 @@ use crate::keys::scan::PAGE_RECORDS_WITH_LIFETIMES;
 use bytes::Bytes;
 use std::time::Duration;
 use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
-use types::{ErrorCode, Page, PageItem, PageQuery, PartitionId, RecordKind, Seq};
+use types::{ErrorCode, Page, PageItem, PageQuery, PartitionId, RangePart, RecordKind, Seq};
+
+/// The most values that a partition can have to start together with the others.
+const FIRST_RECORDS: usize = 32;
+const FIRST_BYTES: usize = 16 << 10;
 
 /// A page of initial values: it includes all changes up to `at` of keys up to `end`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -62,6 +66,37 @@ fn query(prefix: Bytes, after: Bytes, records_max: usize, with_lifetimes: bool) 
 pub(super) async fn current_position(client: &Client, partition: PartitionId) -> Result<StartPosition, Error> {
     let page = client.page(partition, query(Bytes::new(), Bytes::new(), 0, false)).await?;
     Ok(StartPosition { after: page.at, pages: InitialPages::default() })
+}
+
+/// Starts many partitions with one request for each node. With a `prefix`, it also reports their current values. A partition that
+/// has many of those gets no position, and has to start alone.
+pub(super) async fn start_together(
+    client: &Client,
+    partitions: &[PartitionId],
+    (prefix, with_lifetimes): (Option<Bytes>, bool),
+    batches: &queue::Sender,
+) -> Result<Vec<(PartitionId, Option<StartPosition>)>, Error> {
+    let (records_max, wants_values) = (if prefix.is_some() { FIRST_RECORDS } else { 0 }, prefix.is_some());
+    let first = PageQuery {
+        bytes_max: FIRST_BYTES,
+        ..query(prefix.unwrap_or_default(), Bytes::new(), records_max, with_lifetimes)
+    };
+    let mut started = Vec::with_capacity(partitions.len());
+    for RangePart { partition, page, .. } in client.read_partitions(&first.into(), partitions).await? {
+        if wants_values && (page.resume.is_some() || page.items.iter().any(|item| item.value.is_none())) {
+            started.push((partition, None));
+            continue;
+        }
+        let mut events = Vec::with_capacity(page.items.len());
+        for item in page.items {
+            events.extend(present_event(client, item, page.at).await?);
+        }
+        if !events.is_empty() {
+            let _dropped = batches.send(Ok(EventBatch { partition, events, complete_through: None })).await;
+        }
+        started.push((partition, Some(StartPosition { after: page.at, pages: InitialPages::default() })));
+    }
+    Ok(started)
 }
 
 /// Starts a partition, however long it is unavailable.

@@ -3,7 +3,8 @@
 //! Each partition numbers its changes, and the numbers continue when another node becomes primary. The position of a
 //! watch in a partition is therefore a single number, its *cursor*. The primary reports what was committed after the
 //! cursor. When another node becomes primary or a stream breaks, the watch continues from its cursor, so nothing is
-//! lost or repeated. There is no order between partitions.
+//! lost or repeated. There is no order between partitions. The keys of a hash tag are in one partition, so their watch is in
+//! order over all of them.
 //!
 //! Changes are not kept for ever. If a watch needs changes that are gone, it ends with [`Error::Compacted`]. A watch
 //! that began with the current values ([`WatchFrom::Current`]) reads them again instead, and reports
@@ -15,13 +16,15 @@
 //! subscribes to changes after the first page, and skips those that a later page already includes. Each key's value is
 //! thus reported once, followed by each of its changes.
 //!
-//! A caller that does not take events slows down the nodes' streams. The amount of data in between is limited.
+//! The nodes send a watch no more while its caller takes no events. That holds up no other watch.
 
 mod absence;
+mod connections;
 mod events;
 mod initial_values;
-mod node_connection;
+mod partition;
 mod queue;
+mod starts;
 mod subscriber;
 mod view_changes;
 
@@ -34,9 +37,10 @@ use crate::keys::retry::NO_MAP;
 use absence::Absences;
 use bytes::Bytes;
 use events::EventBatch;
+use starts::Purpose;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
-use subscriber::{Purpose, Subscriber};
+use subscriber::Subscriber;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -128,12 +132,12 @@ impl Client {
         if !view.has_map() {
             return Err(Error::NotDone { code: ErrorCode::NotBootstrapped, message: NO_MAP.to_owned() });
         }
-        let partitions: Vec<PartitionId> = match &target {
-            WatchTarget::Key(key) => vec![view.partition_of(key)],
-            WatchTarget::Prefix(_) => view.partition_count.ids().collect(),
-        };
+        let partitions: Vec<PartitionId> = target.partitions(view.partition_count).collect();
         let cursor = match &from {
-            WatchFrom::After(cursor) => cursor.clone(),
+            // Before 0.7, the cursor of a hash tag had all partitions.
+            WatchFrom::After(Cursor { positions }) => {
+                Cursor { positions: partitions.iter().filter_map(|id| Some((*id, *positions.get(id)?))).collect() }
+            }
             WatchFrom::Now | WatchFrom::Current | WatchFrom::CurrentWithLifetimes => Cursor::default(),
         };
         let hiding_prefix = match &target {
@@ -142,9 +146,9 @@ impl Client {
         };
         let (sender, batches) = queue::new();
         let (absent, absences) = watch::channel(Absences::default());
-        let subscriber = Subscriber::new(self.while_progressing(), target, from, &partitions, sender, absent.clone());
+        let subscriber = Subscriber::new(self.while_progressing(), (target, from, purpose), sender, absent.clone());
         let mut tasks = JoinSet::new();
-        tasks.spawn(subscriber.run(purpose));
+        tasks.spawn(subscriber.run());
         Ok(Watch {
             batches,
             queue: VecDeque::new(),
@@ -166,7 +170,8 @@ impl Watch {
     /// Waits for the next event. While a partition is away, it goes on waiting. Safe to cancel.
     ///
     /// # Errors
-    /// [`Error::Compacted`]; while it loads, the errors of [`Client::get`]; see also [`Watch::fail_if_away_for`]. The watch has
+    /// [`Error::Compacted`]; while it loads, the errors of [`Client::get`]; at its beginning, [`ErrorCode::Overloaded`] if a node has
+    /// too many watches; see also [`Watch::fail_if_away_for`]. The watch has
     /// then ended.
     pub async fn next(&mut self) -> Result<WatchEvent, Error> {
         loop {

@@ -1,31 +1,24 @@
 //! The task behind a watch: keeps each partition subscribed at its primary, from the partition's cursor on.
 
 use super::absence::{ABSENT_AFTER, Absences, Failures};
+use super::connections::{Arrival, Connections};
 use super::events::{EventBatch, WatchEvent, WatchFrom, WatchTarget};
-use super::initial_values::{self, InitialPages, StartPosition};
-use super::node_connection::{NodeConnection, NodeEvent};
+use super::initial_values::StartPosition;
+use super::partition::{PAUSE_MAX, Partition, Partitions, Subscription};
 use super::queue;
+use super::starts::{Purpose, Starts, Wanted};
 use crate::error::Error;
 use crate::keys::client::Client;
-use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
-use std::collections::{BTreeMap, VecDeque};
+use crate::transport::watch_streams::{NodeEvent, Positions};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use types::{ErrorCode, Lifetime, NodeId, PartitionId, Seq, View};
-use wire::{Backoff, v1};
+use wire::v1;
+use wire::watches::window_bytes;
 
-/// How many partitions are asked for their position at a time.
-const POSITION_REQUESTS_MAX: usize = 512;
-/// How many partitions are asked for their current values at a time.
-const VALUE_REQUESTS_MAX: usize = 16;
-/// How many batches from all nodes may wait.
-const NODE_EVENTS_LENGTH: usize = 4;
-/// The pauses before a partition is subscribed again.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), PAUSE_MAX);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long a replaced primary that is alive may take to send its last position and end the subscription.
 const HANDOVER_MAX: Duration = Duration::from_millis(250);
 
@@ -33,31 +26,13 @@ const HANDOVER_MAX: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 struct Ended;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Purpose {
-    Ordinary,
-    /// Of the target, only the heads of etcd namespaces are wanted.
-    Heads,
-    /// A partition whose changes are lost continues from now on.
-    Backup,
-}
-
 pub(super) struct Subscriber {
-    client: Client,
-    target: WatchTarget,
-    /// Report current values first, and again if changes were lost.
-    with_current: bool,
-    with_lifetimes: bool,
-    purpose: Purpose,
-    batches: queue::Sender,
-    partitions: BTreeMap<PartitionId, Partition>,
-    connections: BTreeMap<NodeId, NodeConnection>,
-    node_events: mpsc::Receiver<NodeEvent>,
-    node_events_sender: mpsc::Sender<NodeEvent>,
-    /// The last number given to a connection or a subscription.
+    wanted: Wanted,
+    partitions: Partitions,
+    connections: Connections,
+    /// The last number given to a subscription.
     last_number: u64,
-    to_start: VecDeque<PartitionId>,
-    starting: FuturesUnordered<BoxFuture<'static, (PartitionId, Result<StartPosition, Error>)>>,
+    starts: Starts,
     /// How many partitions have never been started.
     never_started: usize,
     /// Partitions that are started but not subscribed at their primary, and when to subscribe them.
@@ -68,74 +43,26 @@ pub(super) struct Subscriber {
     absences: watch::Sender<Absences>,
 }
 
-#[derive(Debug)]
-struct Partition {
-    /// All changes up to this one were handled. `None` until the partition is started.
-    cursor: Option<Seq>,
-    initial_pages: InitialPages,
-    subscription: Option<Subscription>,
-    was_started: bool,
-    /// Reset whenever the partition reports something.
-    backoff: Backoff,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Subscription {
-    node: NodeId,
-    /// The connection's number.
-    connection: u64,
-    number: u64,
-    since: Instant,
-}
-
-impl Partition {
-    fn new(cursor: Option<Seq>, was_started: bool) -> Partition {
-        Partition { cursor, initial_pages: InitialPages::default(), subscription: None, was_started, backoff: BACKOFF }
-    }
-
-    /// Ends the subscription. Returns when to subscribe again.
-    fn unsubscribe(&mut self) -> Instant {
-        self.subscription = None;
-        Instant::now() + self.backoff.next_pause()
-    }
-}
-
 impl Subscriber {
     pub(super) fn new(
         client: Client,
-        target: WatchTarget,
-        from: WatchFrom,
-        watched: &[PartitionId],
+        (target, from, purpose): (WatchTarget, WatchFrom, Purpose),
         batches: queue::Sender,
         absences: watch::Sender<Absences>,
     ) -> Subscriber {
-        let (node_events_sender, node_events) = mpsc::channel(NODE_EVENTS_LENGTH);
-        let with_lifetimes = from == WatchFrom::CurrentWithLifetimes;
+        let (view, with_lifetimes) = (client.view(), from == WatchFrom::CurrentWithLifetimes);
         let with_current = with_lifetimes || from == WatchFrom::Current;
         let cursors = if let WatchFrom::After(cursor) = from { cursor.positions } else { BTreeMap::new() };
-        let partition = |id: &PartitionId| {
-            let cursor = cursors.get(id).copied();
-            (*id, Partition::new(cursor, cursor.is_some()))
-        };
-        let partitions: BTreeMap<_, _> = watched.iter().map(partition).collect();
+        let watched: Vec<PartitionId> = target.partitions(view.partition_count).collect();
         let (started, to_start): (Vec<PartitionId>, Vec<PartitionId>) =
             watched.iter().partition(|id| cursors.contains_key(id));
-        let view = client.view();
         Subscriber {
-            client,
-            target,
-            with_current,
-            with_lifetimes,
-            purpose: Purpose::Ordinary,
-            batches,
-            partitions,
-            connections: BTreeMap::new(),
-            node_events,
-            node_events_sender,
+            wanted: Wanted { client, target, purpose, with_current, with_lifetimes, batches },
+            partitions: Partitions::new(&watched, |id| cursors.get(&id).copied()),
+            connections: Connections::new(purpose == Purpose::Ordinary),
             last_number: 0,
             never_started: to_start.len(),
-            to_start: to_start.into(),
-            starting: FuturesUnordered::new(),
+            starts: Starts::new(to_start, purpose),
             unsubscribed: started.into_iter().map(|id| (id, Instant::now())).collect(),
             view,
             failures: Failures::default(),
@@ -144,8 +71,7 @@ impl Subscriber {
     }
 
     /// Runs until the watch is dropped or fails.
-    pub(super) async fn run(mut self, purpose: Purpose) {
-        self.purpose = purpose;
+    pub(super) async fn run(mut self) {
         let _ended = self.run_until_ended().await;
     }
 
@@ -153,35 +79,29 @@ impl Subscriber {
         if self.never_started == 0 {
             self.report_watching().await?;
         }
+        let views = self.wanted.client.views().clone();
         loop {
-            self.start_partitions();
             // Checked in each round, because the view may have changed while another event was handled.
-            let view = self.client.view();
+            let view = self.wanted.client.view();
             if view.epoch > self.view.epoch {
                 self.follow_view(&view);
             }
             if self.absences.borrow().unconfirmed.is_some() {
                 self.unsubscribed.keys().for_each(|id| self.failures.note_behind(*id));
             }
-            self.subscribe_due(&view);
+            self.subscribe_due(&view).await?;
             let absence = self.failures.longest();
             self.absences.send_if_modified(|all| std::mem::replace(&mut all.unsubscribed, absence) != absence);
             let next_due = self.unsubscribed.values().min().copied();
-            let views = self.client.views().clone();
             tokio::select! {
-                Some((id, position)) = self.starting.next() => self.partition_started(id, position).await?,
-                event = self.node_events.recv() => match event {
-                    Some(NodeEvent::Batch { connection, batch }) => self.handle_batch(connection, batch).await?,
-                    Some(NodeEvent::Disconnected { connection, why, heard_at }) => self.disconnected(connection, &why, heard_at),
-                    Some(NodeEvent::Denied(message)) => {
-                        return self.fail(Error::NotDone { code: ErrorCode::Refused, message }).await;
-                    }
-                    // Impossible: this task keeps a sender.
-                    None => return Ok(()),
+                Some(started) = self.starts.next(&self.wanted) => match started {
+                    Ok(started) => self.partitions_started(started).await?,
+                    Err(error) => return self.fail(error).await,
                 },
+                Some(arrival) = self.connections.next() => self.handle(arrival).await?,
                 () = views.newer_than(view.epoch) => {}
                 () = tokio::time::sleep_until(next_due.unwrap_or_else(Instant::now)), if next_due.is_some() => {}
-                () = self.batches.closed() => return Err(Ended),
+                () = self.wanted.batches.closed() => return Err(Ended),
             }
         }
     }
@@ -193,7 +113,7 @@ impl Subscriber {
         complete_through: Option<Seq>,
     ) -> Result<(), Ended> {
         let batch = EventBatch { partition, events, complete_through };
-        self.batches.send(Ok(batch)).await.map_err(|_| Ended)
+        self.wanted.batches.send(Ok(batch)).await.map_err(|_| Ended)
     }
 
     async fn report_watching(&mut self) -> Result<(), Ended> {
@@ -202,56 +122,20 @@ impl Subscriber {
 
     async fn fail(&mut self, error: Error) -> Result<(), Ended> {
         // Fails if the watch was dropped.
-        let _dropped = self.batches.send(Err(error)).await;
+        let _dropped = self.wanted.batches.send(Err(error)).await;
         Err(Ended)
     }
 
-    // ------------------------------------------------------------------------------------------------ starting
-
-    fn start_partitions(&mut self) {
-        let most = if self.with_current && self.purpose == Purpose::Ordinary {
-            VALUE_REQUESTS_MAX
-        } else {
-            POSITION_REQUESTS_MAX
-        };
-        while self.starting.len() < most
-            && let Some(id) = self.to_start.pop_front()
-        {
-            let (client, target, batches) = (self.client.clone(), self.target.clone(), self.batches.clone());
-            let (with_current, with_lifetimes, purpose) = (self.with_current, self.with_lifetimes, self.purpose);
-            self.starting.push(Box::pin(async move {
-                let position = if purpose == Purpose::Heads {
-                    initial_values::insist(|| initial_values::report_heads(&client, id, &batches)).await
-                } else if purpose == Purpose::Backup {
-                    initial_values::insist(|| initial_values::current_position(&client, id)).await
-                } else if with_current {
-                    initial_values::report_current_values(&client, &target, id, with_lifetimes, &batches).await
-                } else {
-                    initial_values::current_position(&client, id).await
-                };
-                (id, position)
-            }));
-        }
-    }
-
-    async fn partition_started(
-        &mut self,
-        id: PartitionId,
-        position: Result<StartPosition, Error>,
-    ) -> Result<(), Ended> {
-        let StartPosition { after, pages } = match position {
-            Ok(position) => position,
-            Err(error) => return self.fail(error).await,
-        };
-        let Some(partition) = self.partitions.get_mut(&id) else { return Ok(()) };
-        let complete_through = pages.is_empty().then_some(after);
-        (partition.cursor, partition.initial_pages) = (Some(after), pages);
-        self.unsubscribed.insert(id, Instant::now());
-        let is_first_start = !std::mem::replace(&mut partition.was_started, true);
-        self.report(id, Vec::new(), complete_through).await?;
-        if is_first_start {
-            self.never_started -= 1;
-            if self.never_started == 0 {
+    async fn partitions_started(&mut self, started: Vec<(PartitionId, StartPosition)>) -> Result<(), Ended> {
+        for (id, StartPosition { after, pages }) in started {
+            let Some(partition) = self.partitions.get_mut(id) else { continue };
+            let complete_through = pages.is_empty().then_some(after);
+            (partition.cursor, partition.initial_pages) = (Some(after), pages);
+            self.unsubscribed.insert(id, Instant::now());
+            let is_first_start = !std::mem::replace(&mut partition.was_started, true);
+            self.report(id, Vec::new(), complete_through).await?;
+            self.never_started -= usize::from(is_first_start);
+            if is_first_start && self.never_started == 0 {
                 self.report_watching().await?;
             }
         }
@@ -261,57 +145,53 @@ impl Subscriber {
     // ------------------------------------------------------------------------------------------------ subscribing
 
     /// Subscribes all partitions whose pause is over, each at its primary.
-    fn subscribe_due(&mut self, view: &View) {
+    async fn subscribe_due(&mut self, view: &View) -> Result<(), Ended> {
         let now = Instant::now();
+        let is_left = |id: PartitionId| self.partitions.subscription(id).is_some_and(|it| it.is_live);
+        if self.unsubscribed.iter().any(|(id, at)| *at <= now && is_left(*id)) {
+            // Its cursor may be much older than the stream's position, and the next primary may lack the entries in between.
+            for arrival in self.connections.take_all_shared() {
+                self.handle(arrival).await?;
+            }
+        }
         let mut by_node: BTreeMap<NodeId, Vec<v1::Subscription>> = BTreeMap::new();
         let due: Vec<PartitionId> = self.unsubscribed.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id).collect();
-        for id in &due {
+        for id in due {
             let Some(partition) = self.partitions.get_mut(id) else { continue };
             let Some(after) = partition.cursor else { continue };
             partition.subscription = None;
-            let primary = view.configuration(*id).and_then(|configuration| configuration.primary());
+            let primary = view.configuration(id).and_then(|configuration| configuration.primary());
             let Some(node) = primary.filter(|node| view.nodes.contains_key(node)) else {
-                self.unsubscribed.insert(*id, now + PAUSE_MAX);
-                self.failures.note(*id, now);
+                self.unsubscribed.insert(id, now + PAUSE_MAX);
+                self.failures.note(id, now);
                 continue;
             };
-            self.unsubscribed.remove(id);
+            self.unsubscribed.remove(&id);
             self.last_number += 1;
             let number = self.last_number;
             by_node.entry(node).or_default().push(v1::Subscription { number, partition: id.0, after: after.0 });
         }
         for (node, subscriptions) in by_node {
             let numbers: Vec<_> = subscriptions.iter().map(|s| (PartitionId(s.partition), s.number)).collect();
-            let connection = self.subscribe_at(view, node, subscriptions);
+            let connection =
+                self.connections.subscribe(&self.wanted.client, view, node, self.request(view, subscriptions));
             for (id, number) in numbers {
-                if let Some(partition) = self.partitions.get_mut(&id) {
-                    partition.subscription = Some(Subscription { node, connection, number, since: now });
+                if let Some(partition) = self.partitions.get_mut(id) {
+                    partition.subscription =
+                        Some(Subscription { node, connection, number, since: now, is_live: false });
                 }
             }
         }
+        Ok(())
     }
 
-    /// Returns the number of the connection that is used.
-    fn subscribe_at(&mut self, view: &View, node: NodeId, subscriptions: Vec<v1::Subscription>) -> u64 {
-        let cluster = wire::convert::cluster_to_wire(view.cluster);
-        let filter = Some(match &self.target {
+    fn request(&self, view: &View, subscriptions: Vec<v1::Subscription>) -> v1::WatchRequest {
+        let filter = Some(match &self.wanted.target {
             WatchTarget::Key(key) => v1::watch_request::Filter::Key(key.clone()),
             WatchTarget::Prefix(prefix) => v1::watch_request::Filter::Prefix(prefix.clone()),
         });
-        let suffix = if self.purpose == Purpose::Heads { types::namespaces::HEAD } else { "" }.into();
-        let request = v1::WatchRequest { cluster, filter, subscriptions, suffix };
-        if let Some(connection) = self.connections.get(&node) {
-            connection.subscribe(request);
-            return connection.number;
-        }
-        self.last_number += 1;
-        let number = self.last_number;
-        let address = view.nodes.get(&node).map(|info| info.address.clone()).unwrap_or_default();
-        let leaders = self.client.leaders();
-        let (server, sender) = ((leaders.ways(), address), leaders.sender().clone());
-        let connection = NodeConnection::open(number, server, sender, request, self.node_events_sender.clone());
-        self.connections.insert(node, connection);
-        number
+        let suffix = if self.wanted.purpose == Purpose::Heads { types::namespaces::HEAD } else { "" }.into();
+        v1::WatchRequest { cluster: wire::convert::cluster_to_wire(view.cluster), filter, subscriptions, suffix }
     }
 
     /// Moves subscriptions to the primaries of a new view. A new primary may lack the entries before its snapshot, so the old
@@ -319,61 +199,109 @@ impl Subscriber {
     fn follow_view(&mut self, view: &Arc<View>) {
         let before = std::mem::replace(&mut self.view, view.clone());
         let now = Instant::now();
-        let subscribed_at = |id: &PartitionId| Some(self.partitions.get(id)?.subscription?.node);
+        let subscribed_at = |id: PartitionId| Some(self.partitions.subscription(id)?.node);
         for change in view.changes_since(&before) {
-            if subscribed_at(&change.partition).is_some_and(|node| Some(node) != change.now.primary()) {
+            if subscribed_at(change.partition).is_some_and(|node| Some(node) != change.now.primary()) {
                 self.unsubscribed.entry(change.partition).or_insert(now + HANDOVER_MAX);
             }
         }
         let is_alive = |node: NodeId| view.nodes.get(&node).is_some_and(|info| info.alive);
         for (id, at) in &mut self.unsubscribed {
-            if !subscribed_at(id).is_some_and(is_alive) {
+            if !subscribed_at(*id).is_some_and(is_alive) {
                 *at = now;
             }
         }
-        self.connections.retain(|node, _| view.nodes.contains_key(node));
+        self.connections.close_removed_nodes(view);
     }
 
     fn disconnected(&mut self, connection: u64, why: &str, heard_at: Instant) {
         tracing::debug!(connection, why, "a watch's stream ended");
-        self.connections.retain(|_, other| other.number != connection);
-        for (id, partition) in &mut self.partitions {
-            if partition.subscription.is_some_and(|subscription| subscription.connection == connection) {
-                self.unsubscribed.insert(*id, partition.unsubscribe());
-                self.failures.note(*id, heard_at);
-            }
+        self.connections.close(connection);
+        for (id, partition) in self.partitions.at(connection) {
+            self.unsubscribed.insert(id, partition.unsubscribe());
+            self.failures.note(id, heard_at);
         }
-        self.client.views().request_refresh();
+        self.wanted.client.views().request_refresh();
+    }
+
+    fn subscription_ended(&mut self, id: PartitionId) {
+        self.unsubscribed.extend(self.partitions.get_mut(id).map(|partition| (id, partition.unsubscribe())));
+        self.failures.note(id, Instant::now());
+        self.wanted.client.views().request_refresh();
     }
 
     // ------------------------------------------------------------------------------------------------ changes
 
+    async fn handle(&mut self, (connection, event): Arrival) -> Result<(), Ended> {
+        match event {
+            NodeEvent::Batch(batch) => self.handle_batch(connection, batch).await?,
+            NodeEvent::Progress(positions) => {
+                self.advance_live(connection, &positions).await?;
+                self.connections.seat(connection).into_iter().for_each(|seat| seat.handled_progress());
+            }
+            NodeEvent::Ended(positions) => {
+                self.advance_live(connection, &positions).await?.into_iter().for_each(|id| self.subscription_ended(id));
+            }
+            NodeEvent::Disconnected { why, heard_at } => self.disconnected(connection, &why, heard_at),
+            NodeEvent::Refused(code, message) => {
+                // No other node would allow it either. But a watch that has run waits until its next node has room.
+                let is_new = self.partitions.at(connection).any(|(_, partition)| !partition.was_fed);
+                if code == ErrorCode::Refused || (code == ErrorCode::Overloaded && is_new) {
+                    return self.fail(Error::NotDone { code, message }).await;
+                }
+                self.disconnected(connection, &message, Instant::now());
+            }
+        }
+        Ok(())
+    }
+
+    /// P77 (shared watch streams): returns the partitions for which these positions count.
+    async fn advance_live(&mut self, connection: u64, positions: &Positions) -> Result<Vec<PartitionId>, Ended> {
+        let is_live = |partition: &Partition| partition.subscription.is_some_and(|it| it.is_live);
+        let (mut live, mut moved) = (Vec::new(), Vec::new());
+        for (id, partition) in self.partitions.at(connection).filter(|(_, partition)| is_live(partition)) {
+            let Some(through) = positions.get(&id).copied() else { continue };
+            live.push(id);
+            if partition.cursor < Some(through) {
+                moved.push((id, partition.advance(through)));
+            }
+        }
+        for (id, complete_through) in moved {
+            self.report(id, Vec::new(), complete_through).await?;
+        }
+        Ok(live)
+    }
+
     async fn handle_batch(&mut self, connection: u64, batch: v1::WatchBatch) -> Result<(), Ended> {
-        self.client.views().heard_of(batch.epoch);
+        self.wanted.client.views().heard_of(batch.epoch);
+        let bytes = batch.parts.iter().map(window_bytes).sum();
         for part in batch.parts {
             self.handle_changes(connection, part).await?;
         }
-        let subscription = |id| self.partitions.get(&id)?.subscription.filter(|it| it.connection == connection);
-        self.failures.retain(|id| subscription(id).is_some_and(|it| it.since.elapsed() >= ABSENT_AFTER));
+        self.connections.seat(connection).into_iter().for_each(|seat| seat.handled(bytes));
+        let subscription = |id| self.partitions.subscription(id).filter(|it| it.connection == connection);
+        self.failures.retain(|id| subscription(id).is_some_and(|it| it.is_live || it.since.elapsed() >= ABSENT_AFTER));
         Ok(())
     }
 
     async fn handle_changes(&mut self, connection: u64, part: v1::WatchPart) -> Result<(), Ended> {
         use v1::watch_part::End;
-        let id = PartitionId(part.partition);
-        let Some(partition) = self.partitions.get_mut(&id) else { return Ok(()) };
-        let (Some(cursor), Some(subscription)) = (partition.cursor, partition.subscription) else { return Ok(()) };
+        let (id, is_shared) = (PartitionId(part.partition), part.watch != 0);
+        let Some(partition) = self.partitions.get_mut(id) else { return Ok(()) };
+        let (Some(cursor), Some(subscription)) = (partition.cursor, &mut partition.subscription) else { return Ok(()) };
         if subscription.connection != connection || subscription.number != part.subscription {
             // It belongs to a subscription that has ended.
             return Ok(());
         }
-        if part.after != cursor.0 || part.through < part.after {
+        // The stream's positions may have moved the cursor of a live subscription.
+        let follows = part.after == cursor.0 || (subscription.is_live && part.after < cursor.0);
+        if !follows || part.through < cursor.0 {
             tracing::warn!(partition = %id, %cursor, after = part.after, "a node skipped or repeated changes; subscribing again");
             self.unsubscribed.insert(id, partition.unsubscribe());
             return Ok(());
         }
-        let through = Seq(part.through);
-        let is_backup = self.purpose == Purpose::Backup;
+        subscription.is_live = part.live;
+        let is_backup = self.wanted.purpose == Purpose::Backup;
         let changed = |change: v1::WatchedChange| WatchEvent::Changed {
             key: change.key,
             value: change.value,
@@ -387,32 +315,32 @@ impl Subscriber {
         let pages = &partition.initial_pages;
         let is_new = |change: &v1::WatchedChange| !pages.include(&change.key, Seq(change.version));
         let events: Vec<WatchEvent> = part.changes.into_iter().filter(is_new).map(changed).collect();
-        partition.cursor = Some(through);
-        partition.initial_pages.reported_through(through);
-        let complete_through = partition.initial_pages.is_empty().then_some(through);
+        let complete_through = partition.advance(Seq(part.through));
+        partition.was_fed = true;
         match part.end {
-            None => partition.backoff.reset(),
+            None => partition.failures = 0,
             Some(End::Error(error)) => {
                 tracing::debug!(partition = %id, message = error.message, "a subscription ended");
-                self.unsubscribed.insert(id, partition.unsubscribe());
-                self.failures.note(id, Instant::now());
-                self.client.views().request_refresh();
+                self.subscription_ended(id);
             }
             Some(End::Compacted(oldest)) => return self.compacted(id, cursor, Seq(oldest)).await,
+        }
+        if is_shared && part.through == cursor.0 {
+            return Ok(());
         }
         self.report(id, events, complete_through).await
     }
 
     /// Handles that the changes after the cursor are no longer kept.
     async fn compacted(&mut self, id: PartitionId, after: Seq, oldest: Seq) -> Result<(), Ended> {
-        if !self.with_current && self.purpose != Purpose::Backup {
+        if !self.wanted.with_current && self.wanted.purpose != Purpose::Backup {
             return self.fail(Error::Compacted { partition: id, after, oldest }).await;
         }
-        if let Some(partition) = self.partitions.get_mut(&id) {
-            *partition = Partition::new(None, partition.was_started);
+        if let Some(partition) = self.partitions.get_mut(id) {
+            *partition = Partition { was_started: partition.was_started, was_fed: true, ..Partition::default() };
         }
         self.unsubscribed.remove(&id);
-        self.to_start.push_back(id);
+        self.starts.start_again(id);
         self.report(id, vec![WatchEvent::Restarted { partition: id }], None).await
     }
 }

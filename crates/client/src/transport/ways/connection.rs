@@ -1,16 +1,16 @@
 //! An open connection of a client. It ends when its server is silent, or is reached another way.
 
-use super::Ways;
+use super::table::{Table, note};
 use futures::FutureExt;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::coop::unconstrained;
-use wire::connection::SILENCE_MAX;
 use wire::{Link, Meter};
 
 /// What the owner of a connection can observe. Clones share it.
@@ -49,19 +49,24 @@ pub(super) struct Watched {
     /// The last write had to wait.
     is_full: bool,
     /// Until a direct connection has brought its first byte.
-    unanswered: Option<(Arc<Ways>, String)>,
+    unanswered: Option<(watch::Sender<Table>, String)>,
     /// Says why the connection has to end.
     end: oneshot::Receiver<io::Error>,
 }
 
 impl Watched {
-    pub(super) fn new(link: Link, ways: &Arc<Ways>, address: &str, relay: Option<String>, line: &Line) -> Watched {
+    pub(super) fn new(
+        (link, relay): (Link, Option<String>),
+        table: &watch::Sender<Table>,
+        address: &str,
+        line: &Line,
+        silence_max: Duration,
+    ) -> Watched {
         line.is_relayed.store(relay.is_some(), Ordering::Relaxed);
         let (meter, (mut tell, end)) = (Meter::default(), oneshot::channel());
-        let unanswered = relay.is_none().then(|| (ways.clone(), address.to_owned()));
+        let unanswered = relay.is_none().then(|| (table.clone(), address.to_owned()));
         let watched = Watched { link, meters: [meter.clone(), line.meter.clone()], is_full: false, unanswered, end };
-        let (silence_max, replaced) =
-            (ways.stretch(SILENCE_MAX), replaced(ways, address.to_owned(), relay, line.clone()));
+        let replaced = replaced(table.subscribe(), address.to_owned(), relay, line.clone());
         tokio::spawn(async move {
             let why = tokio::select! {
                 () = tell.closed() => return,
@@ -92,11 +97,15 @@ impl Watched {
 }
 
 /// Resolves when a connection on this way has to end.
-fn replaced(ways: &Ways, address: String, relay: Option<String>, line: Line) -> impl Future<Output = ()> + use<> {
-    let mut tables = ways.table.subscribe();
+fn replaced(
+    mut tables: watch::Receiver<Table>,
+    address: String,
+    relay: Option<String>,
+    line: Line,
+) -> impl Future<Output = ()> + use<> {
     let since = tables.borrow().changes;
     async move {
-        let is_direct = |table: &super::Table| Some(table.replacement(&address, relay.as_deref(), since)?.is_none());
+        let is_direct = |table: &Table| Some(table.replacement(&address, relay.as_deref(), since)?.is_none());
         let is_direct = tables.wait_for(|table| is_direct(table).is_some()).await.map(|table| is_direct(&table));
         match (is_direct, line.superseded) {
             (Ok(Some(true)), Some(superseded)) => superseded.notify_one(),
@@ -117,8 +126,8 @@ impl AsyncRead for Watched {
         };
         let bytes = into.filled().len() - before;
         self.meters.iter().for_each(|meter| meter.count(bytes));
-        if let Some((ways, address)) = self.unanswered.take() {
-            ways.note(|table| if bytes > 0 { table.answered(&address) } else { table.was_mute(&address) });
+        if let Some((table, address)) = self.unanswered.take() {
+            note(&table, |table| if bytes > 0 { table.answered(&address) } else { table.was_mute(&address) });
         }
         Poll::Ready(outcome)
     }

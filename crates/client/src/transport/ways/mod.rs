@@ -24,7 +24,7 @@ use tonic::Code;
 use tonic::transport::Endpoint;
 use types::ClusterId;
 use types::access::Sender;
-use wire::connection::{PATIENT_KEEP_ALIVE_TIMEOUT, root_cause, status_text};
+use wire::connection::{PATIENT_KEEP_ALIVE_TIMEOUT, SILENCE_MAX, root_cause, status_text};
 use wire::connector::{CONNECTION_MAX, Dial};
 use wire::foreign_servers::for_cluster;
 use wire::sender::signed;
@@ -101,13 +101,7 @@ impl Ways {
 
     /// Changes the table, and tells the connections if a way has changed.
     fn note<T: Default>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
-        let mut result = T::default();
-        self.table.send_if_modified(|table| {
-            let before = table.changes;
-            result = change(table);
-            table.changes != before
-        });
-        result
+        table::note(&self.table, change)
     }
 
     async fn open(self: Arc<Ways>, address: String) -> io::Result<Opened> {
@@ -252,7 +246,13 @@ impl Dial for Dialer {
                 true => tokio::spawn(self.ways.clone().open(address.to_owned())).await??,
                 false => (self.ways.directly(address).await?, None),
             };
-            Ok(Link::over(Watched::new(link, &self.ways, address, relay, &self.line)))
+            Ok(Link::over(Watched::new(
+                (link, relay),
+                &self.ways.table,
+                address,
+                &self.line,
+                self.ways.stretch(SILENCE_MAX),
+            )))
         })
     }
 

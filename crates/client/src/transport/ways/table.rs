@@ -58,6 +58,17 @@ struct Search {
     backoff: Backoff,
 }
 
+/// Changes the table. Its receivers hear only if the way to a server changes.
+pub(super) fn note<T: Default>(table: &tokio::sync::watch::Sender<Table>, change: impl FnOnce(&mut Table) -> T) -> T {
+    let mut result = T::default();
+    table.send_if_modified(|table| {
+        let before = table.changes;
+        result = change(table);
+        table.changes != before
+    });
+    result
+}
+
 impl Table {
     pub(super) fn new(given: &[String]) -> Table {
         Table { given: given.iter().map(|address| address.trim().to_owned()).collect(), ..Table::default() }

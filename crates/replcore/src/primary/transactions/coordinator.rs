@@ -82,7 +82,13 @@ impl Primary {
         }
         match self.admit_part(local, state, part)? {
             Admission::Admitted { new_fence, fence_seen } => {
+                // P76 (ranges in transactions): a staged write is not among the keys that the log changes.
+                if let Some(key) = proposal.ranges.iter().find_map(|it| self.transactions.locks.written_in(&it.range)) {
+                    self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal));
+                    return Ok(());
+                }
                 let own = evaluation::evaluate(&local.data, state, part)?;
+                let own = own.map(|own| own.with_ranges(&local.data, &proposal.ranges));
                 match own.map(|own| EvaluatedPart { seen: own.seen.max(fence_seen), ..own }) {
                     None => local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid)),
                     Some(own) if proposal.parts.len() == 1 => {
@@ -150,7 +156,7 @@ impl Primary {
             return local.outbox.reply(handle, Answer::Error(ErrorCode::Overloaded));
         }
         own.seen = self.keep_fence(local, new_fence).unwrap_or(own.seen);
-        let TransactionProposal { id: request, digest, stamp, parts, on_failure, logs_outcome, forget_before } =
+        let TransactionProposal { id: request, digest, stamp, parts, ranges, on_failure, logs_outcome, forget_before } =
             proposal;
         self.transactions.counter += 1;
         let counter = self.transactions.counter;
@@ -161,6 +167,7 @@ impl Primary {
         let fence = part.fence.as_ref().map(|fence| fence.name.clone());
         let attempt = self.own_attempt(local, counter);
         self.transactions.locks.lock(attempt, &keys, fence.as_ref());
+        ranges.into_iter().for_each(|listed| self.transactions.locks.lock_range(attempt, listed.range));
         let participants =
             parts.map(|(partition, part)| (partition, Participant { part: Box::new(part), yes: None })).collect();
         let timer = ResendTimer::new(local.settings.resend_ticks * time_factor);

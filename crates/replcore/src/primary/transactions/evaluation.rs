@@ -12,8 +12,8 @@ use types::limits::{
     HASH_FIELDS_MAX, SMALL_TRANSACTION_STEPS_MAX, TRANSACTION_READ_BYTES_MAX, TRANSACTION_WRITE_BYTES_MAX,
 };
 use types::{
-    Change, Condition, Edit, Excerpt, HashEdit, OnFailure, OperationResult, RecordKey, Seq, TransactionOperation,
-    TransactionOutcome, TransactionPart, hash,
+    Change, Condition, Edit, Excerpt, HashEdit, ListedRange, OnFailure, OperationResult, RecordKey, Seq,
+    TransactionOperation, TransactionOutcome, TransactionPart, hash,
 };
 
 /// The present values of a part's keys are all in memory while it is evaluated.
@@ -33,6 +33,14 @@ pub(super) struct EvaluatedPart {
 }
 
 impl EvaluatedPart {
+    /// P76 (ranges in transactions): adds the condition that these ranges are unchanged.
+    pub(super) fn with_ranges(mut self, data: &PartitionData, ranges: &[ListedRange]) -> EvaluatedPart {
+        if let Some(change) = data.first_change(ranges, data.log.last().seq) {
+            (self.result.holds, self.seen) = (false, self.seen.max(change));
+        }
+        self
+    }
+
     /// What one branch writes here.
     pub(super) fn into_branch(self, succeeded: bool) -> Vec<Change> {
         if succeeded { self.then } else { self.otherwise }

@@ -8,6 +8,9 @@
 //! A home locks its own keys only in memory. Such locks do not concern readers: until the decision is committed, the
 //! old value is the right one.
 //!
+//! P76 (ranges in transactions): a home also locks the ranges that its transaction has listed, against writers of any key in
+//! them. Those wait under the name of the range's prefix.
+//!
 //! A transaction with a fencing token also locks the token's name. Transactions with the same token share that lock. A
 //! newer token waits for them, because their writes must not follow those of the newer token.
 //!
@@ -18,7 +21,7 @@ use crate::stable_hash::hash_table;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use std::hash::{Hash, Hasher};
-use types::AttemptId;
+use types::{AttemptId, KeyRange};
 
 /// A key, and whether it is locked exclusively, to write it, or shared, to read it.
 pub(crate) type LockedKey = (Bytes, bool);
@@ -28,12 +31,14 @@ pub(crate) struct LockTable {
     by_key: FxHashMap<Bytes, Lock>,
     /// By the name of a fencing token: the attempts that have its newest token.
     fences: FxHashMap<Bytes, Vec<AttemptId>>,
+    ranges: Vec<(AttemptId, KeyRange)>,
 }
 
 impl Hash for LockTable {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         hash_table(&self.by_key, hasher);
         hash_table(&self.fences, hasher);
+        self.ranges.hash(hasher);
     }
 }
 
@@ -61,6 +66,10 @@ impl LockTable {
     pub(crate) fn conflict<'a>(&self, keys: impl IntoIterator<Item = (&'a Bytes, bool)>) -> Option<Conflict> {
         let mut conflict: Option<Conflict> = None;
         for (key, exclusive) in keys {
+            for (holder, range) in self.ranges.iter().filter(|(_, range)| exclusive && range.contains(key)) {
+                let found = conflict.get_or_insert_with(|| Conflict { key: range.prefix.clone(), holders: Vec::new() });
+                found.holders.push(*holder);
+            }
             let Some(lock) = self.by_key.get(key) else { continue };
             let shared = if exclusive { lock.shared.as_slice() } else { &[] };
             let mut holders = lock.exclusive.iter().chain(shared).copied().peekable();
@@ -70,6 +79,22 @@ impl LockTable {
             }
         }
         conflict
+    }
+
+    /// The first key of the range that an attempt may write.
+    pub(crate) fn written_in(&self, range: &KeyRange) -> Option<Bytes> {
+        let written = self.by_key.iter().filter(|(key, lock)| lock.exclusive.is_some() && range.contains(key));
+        written.map(|(key, _)| key).min().cloned()
+    }
+
+    /// Locks a range against writers.
+    pub(crate) fn lock_range(&mut self, attempt: AttemptId, range: KeyRange) {
+        self.ranges.push((attempt, range));
+    }
+
+    /// Returns the names under which writers have waited for the attempt's ranges.
+    pub(crate) fn release_ranges(&mut self, attempt: AttemptId) -> Vec<Bytes> {
+        self.ranges.extract_if(.., |(holder, _)| *holder == attempt).map(|(_, range)| range.prefix).collect()
     }
 
     /// Whether attempts with the newest token of this name prevent a newer one from being used.

@@ -43,6 +43,11 @@
 //! - *Reports are true.* A participant that finds nothing prepared has either finished, or it is a deposed primary that
 //!   lacks entries. So it first confirms its term, like a read, and then reports.
 //!
+//! # Ranges
+//!
+//! P76 (ranges in transactions): a transaction may depend on ranges of its home. The home waits until no other attempt may write
+//! in them, looks in its log for changes since they were listed, and locks them like its keys.
+//!
 //! # Fencing tokens
 //!
 //! Every partition of a transaction checks the token when it locks, and keeps a newer one whatever becomes of the

@@ -38,6 +38,10 @@ impl Primary {
         if self.transactions.waiting_attempts.contains(&id) {
             return Ok(());
         }
+        if self.would_starve_a_list(local, &part) {
+            self.send_final(local, id.home, id, TransactionBody::No { code: ErrorCode::Conflict });
+            return Ok(());
+        }
         match self.admit_part(local, state, &part)? {
             Admission::Admitted { new_fence, .. } => match evaluate(&local.data, state, &part)? {
                 Some(evaluated) => self.prepare(local, id, age, part, evaluated, new_fence),
@@ -48,6 +52,14 @@ impl Primary {
             Admission::Fenced { newest, seen } => self.send_after_commit(id, TransactionBody::Fenced { newest }, seen),
         }
         Ok(())
+    }
+
+    /// P75 (lists): a list needs a moment at which none of its keys is locked. Letting the attempt wait for it could close a
+    /// circle. While another attempt is stuck, refusing would not help the list, and only spread the outage.
+    fn would_starve_a_list(&self, local: &LocalReplica, part: &TransactionPart) -> bool {
+        let mut steps = part.then.iter().chain(&part.otherwise);
+        steps.any(|(_, step)| step.writes() && self.scans.is_starved_at(step.key()))
+            && self.transactions.prepared.values().all(|prepared| prepared.ticks < local.settings.stuck_ticks)
     }
 
     /// P25 (prepare and vote): locks the keys and stages the writes. The vote leaves when this is committed.

@@ -231,7 +231,8 @@ impl Transactions {
     /// Releases an attempt's locks, so that the requests that have waited for them can continue.
     pub(super) fn release(&mut self, attempt: AttemptId, keys: &[LockedKey], fence: Option<&Bytes>) {
         self.locks.release(attempt, keys, fence);
-        for key in keys.iter().map(|(key, _)| key).chain(fence) {
+        let prefixes = self.locks.release_ranges(attempt);
+        for key in keys.iter().map(|(key, _)| key).chain(fence).chain(&prefixes) {
             let Some(waiters) = self.waiters.remove(key) else { continue };
             self.waiter_count -= waiters.len();
             for waiter in &waiters {

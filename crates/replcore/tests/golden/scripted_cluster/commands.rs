@@ -373,6 +373,7 @@ impl goldenscript::Runner for ScriptedCluster {
                 };
                 let on_failure = if *cancels == Some(true) { OnFailure::Cancel } else { OnFailure::Continue };
                 let proposal = TransactionProposal {
+                    ranges: Vec::new(),
                     id: RequestId { client: 1, counter: *id },
                     digest: RequestDigest::of_transaction(&transaction, on_failure),
                     stamp: Stamp(stamp.unwrap_or(100_000)),

@@ -211,6 +211,7 @@ fn answer(answer: &Answer) -> String {
             let results: Vec<_> = outcome.results.iter().map(result).collect();
             format!("{branch} [{}], on {durable_on} disks", results.join(", "))
         }
+        Answer::RangeParts(_) => unreachable!("no replica gives this answer"),
         Answer::Keys(collected) => {
             let one = |collected: &KeyVersion| match collected {
                 KeyVersion::Found(record) => format!("{}@{}", record.value.escape_ascii(), record.seq),

@@ -300,7 +300,7 @@ impl ScriptedCluster {
 
     fn scan(&mut self, node: u64, query: PageQuery, out: &mut String) -> Result<(), String> {
         let handle = self.handle();
-        self.step(node, Event::ReadPage { handle, query }, out)
+        self.step(node, Event::ReadPage { handle, query: query.into() }, out)
     }
 
     fn watch(&mut self, node: u64, after: u64, out: &mut String) -> Result<(), String> {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use replcore::{Apply, Effect, Event, RequestHandle, SnapshotId, State, StateDamaged};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use types::{EntryId, Generation, NodeId, PageQuery, Record, RecordKey, RecordKind};
+use types::{EntryId, Generation, NodeId, RangeQuery, Record, RecordKey, RecordKind};
 
 /// The states of one partition on one node.
 #[derive(Default)]
@@ -39,7 +39,7 @@ pub(super) enum Job {
     Scan {
         handle: RequestHandle,
         generation: Generation,
-        query: PageQuery,
+        query: RangeQuery,
     },
     /// Pass on what was read before.
     HandOver(Option<Event>),
@@ -118,8 +118,10 @@ impl States {
             Job::Scan { handle, generation, query } => {
                 let applied = self.applied(generation).seq;
                 let records = self.0.get(&generation).into_iter().flat_map(|memory| &memory.records);
-                let wanted = records.filter(|(key, _)| key.kind == query.kind && query.covers(&key.name));
-                let mut wanted = wanted.map(|(key, record)| (key.name.clone(), record.clone()));
+                let wanted = records.filter(|(key, _)| key.kind == query.kind && query.range.contains(&key.name));
+                let mut wanted: Vec<_> = wanted.map(|(key, record)| (key.name.clone(), record.clone())).collect();
+                wanted.sort_by(|one, other| query.order(&one.0, &other.0));
+                let mut wanted = wanted.into_iter();
                 let records: Vec<_> = wanted.by_ref().take(query.records_max).collect();
                 Some(Event::Scanned { handle, applied, records, ended: wanted.next().is_none() })
             }

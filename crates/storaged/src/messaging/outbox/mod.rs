@@ -1,4 +1,4 @@
-//! The queues between shards and gRPC streams: one for each client, each watcher and each peer.
+//! The queues between shards and gRPC streams: one for each client and each peer.
 //!
 //! Shards add messages without waiting. The stream sends everything that waits as one batch.
 
@@ -6,4 +6,3 @@ pub(crate) mod client;
 pub(crate) mod peer;
 pub(crate) mod peer_batch;
 pub(crate) mod responses;
-pub(crate) mod watcher;

@@ -46,6 +46,9 @@ fn answer_to_wire(answer: Answer) -> Wire {
         }
         Answer::Found(record) => Wire::Found(found(record)),
         Answer::Page(page) => Wire::Page(page.into()),
+        Answer::RangeParts(parts) => {
+            Wire::RangeParts(v1::RangeParts { parts: parts.into_iter().map(Into::into).collect() })
+        }
         Answer::NotFound => Wire::NotFound(v1::NotFound {}),
         Answer::ConditionFailed { version } => Wire::ConditionFailed(v1::ConditionFailed {
             present: version.is_some(),
@@ -97,6 +100,7 @@ fn answer_from_wire(result: Option<Wire>) -> Result<Answer, Malformed> {
         }
         Some(Wire::Found(found)) => Answer::Found(record(found)),
         Some(Wire::Page(page)) => Answer::Page(page.into()),
+        Some(Wire::RangeParts(wire)) => Answer::RangeParts(wire.parts.into_iter().map(Into::into).collect()),
         Some(Wire::NotFound(_)) => Answer::NotFound,
         Some(Wire::ConditionFailed(failed)) => {
             Answer::ConditionFailed { version: failed.present.then_some(Seq(failed.version)) }

@@ -29,7 +29,7 @@ impl Answered {
     pub(crate) fn begin(operation: &ClientOperation, partition: PartitionId) -> Answered {
         let kind = match operation {
             ClientOperation::Get(_) | ClientOperation::Collect(_) => Kind::Read,
-            ClientOperation::Scan(..) => Kind::Scan,
+            ClientOperation::Scan(..) | ClientOperation::ReadRange(_) => Kind::Scan,
             ClientOperation::Mutate(..) => Kind::Write,
             ClientOperation::Transact(..) => Kind::Transaction,
         };

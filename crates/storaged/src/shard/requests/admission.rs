@@ -172,7 +172,7 @@ impl Shard {
                 transaction.keys().filter(|key| self.context.view.partition_of(key) == partition).collect()
             }
             // Scans have a thread of their own.
-            ClientOperation::Scan(..) => return None,
+            ClientOperation::Scan(..) | ClientOperation::ReadRange(_) => return None,
         };
         let replica = &self.replicas.get(self.slot_of(partition))?.replica;
         let keyspace = Keyspace { partition, generation: replica.meta().generation };
@@ -209,8 +209,11 @@ fn digest_of(operation: &ClientOperation) -> Option<RequestDigest> {
     match operation {
         ClientOperation::Mutate(mutation, ..) => Some(RequestDigest::of_mutation(mutation)),
         ClientOperation::Transact(transaction, on_failure, ..) => {
-            Some(RequestDigest::of_transaction(transaction, *on_failure))
+            Some(RequestDigest::of_transaction(transaction, *on_failure).with_ranges(operation.ranges()))
         }
-        ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::Scan(..) => None,
+        ClientOperation::Get(_)
+        | ClientOperation::Collect(_)
+        | ClientOperation::Scan(..)
+        | ClientOperation::ReadRange(_) => None,
     }
 }

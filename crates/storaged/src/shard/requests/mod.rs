@@ -1,6 +1,7 @@
 //! Clients' requests on their way to the replicas, and the answers on their way back.
 
 mod admission;
+mod ranges;
 pub(super) mod state;
 
 use super::pending_requests::{PendingRequest, ReadKeys};
@@ -14,7 +15,7 @@ use crate::messaging::shard_inbox::{HeldPartition, HeldWrites};
 use dispatcher::{Failure, Response, answer_bytes};
 use replcore::{Answer, Event, Proposal, RequestDigest, RequestHandle, RoleSummary, TransactionProposal};
 use std::cell::Cell;
-use types::{ErrorCode, PartitionId, Stamp};
+use types::{ErrorCode, PartitionId, RangePurpose, RangeQuery, Seq, Stamp};
 use wire::requests::{ClientOperation, ExpiredKeys, LogOutcome};
 
 impl Shard {
@@ -85,18 +86,22 @@ impl Shard {
         let digest = || digest.expect("the checks take the digest of each request that has an ID");
         let event = match operation {
             ClientOperation::Get(key) => Event::read(handle, key, vouched_term),
-            ClientOperation::Scan(_, query, ExpiredKeys::Delete) => Event::ReadPage { handle, query },
-            ClientOperation::Scan(_, query, ExpiredKeys::Skip) => {
-                self.expiry.pace.count_reads_page(self.now);
-                Event::ReadPageToCount { handle, query }
+            ClientOperation::Scan(_, query, expired) => {
+                let mut query = RangeQuery::from(query);
+                if expired == ExpiredKeys::Skip {
+                    query.purpose = RangePurpose::Count;
+                }
+                self.read_of_range(handle, query, Seq(0))
             }
+            ClientOperation::ReadRange(read) => self.read_of_range(handle, read.query, read.partitions[0].1),
             ClientOperation::Collect(keys) => Event::ReadKeys { handle, keys },
-            ClientOperation::Transact(mut transaction, on_failure, log, id, stamp) => {
+            ClientOperation::Transact(mut transaction, on_failure, log, mut ranges, id, stamp) => {
+                ranges.iter_mut().for_each(|listed| listed.at = offset.take_position(listed.at));
                 offset.take_transaction(&mut transaction);
                 let parts = transaction.split(self.context.view.partition_count);
                 let (digest, logs_outcome) = (digest(), log == LogOutcome::Always);
                 let proposal =
-                    TransactionProposal { id, digest, stamp, parts, on_failure, logs_outcome, forget_before };
+                    TransactionProposal { id, digest, stamp, parts, ranges, on_failure, logs_outcome, forget_before };
                 Event::Transact { handle, proposal: Box::new(proposal) }
             }
             ClientOperation::Mutate(mut mutation, id, stamp) => {
@@ -130,7 +135,9 @@ impl Shard {
             _ => {}
         }
         self.context.session_state.version_offset().show(&mut answer);
-        self.output.answered.push(request.arrived);
+        if request.reply_to.is_last_open() {
+            self.output.answered.push(request.arrived);
+        }
         self.output.answer(request.reply_to, Response { node: self.context.identity.node, result: Ok(answer) });
     }
 

@@ -79,6 +79,7 @@ mod tests {
                 Box::new(Transaction { then, otherwise, ..Transaction::default() }),
                 Default::default(),
                 Default::default(),
+                Vec::new(),
                 id,
                 stamp,
             )

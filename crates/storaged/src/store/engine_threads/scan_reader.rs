@@ -11,14 +11,11 @@ use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
 use crate::messaging::shard_inbox::Completion;
 use bytes::Bytes;
-use engine::{Engine, EngineError, Keyspace};
-use replcore::{Event, ITEM_BYTES, RequestHandle};
+use engine::{Engine, EngineError, Keyspace, Selection};
+use replcore::{Event, RequestHandle};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
-use types::{PageQuery, Record, RecordKey, Seq};
-
-/// The engine can't scan by prefix, so it is asked for one record first, and then for more and more, up to this many at a time.
-const STEP_RECORDS_MAX: usize = 128;
+use types::{RangeQuery, Record, Seq};
 
 /// One page to read.
 #[derive(Debug)]
@@ -26,7 +23,7 @@ pub(crate) struct ScanPage {
     pub(crate) keyspace: Keyspace,
     /// The client's request.
     pub(crate) handle: RequestHandle,
-    pub(crate) query: PageQuery,
+    pub(crate) query: RangeQuery,
 }
 
 #[derive(Debug)]
@@ -76,50 +73,17 @@ fn work(engine: &dyn Engine, queue: &mpsc::Receiver<(ScanPage, ReplyTo)>) -> Res
 }
 
 /// Reads the page again if changes were applied meanwhile.
-fn read(engine: &dyn Engine, keyspace: Keyspace, query: &PageQuery) -> Result<ReadPage, EngineError> {
+fn read(engine: &dyn Engine, keyspace: Keyspace, query: &RangeQuery) -> Result<ReadPage, EngineError> {
+    let selection = Selection::from(query);
     loop {
         let applied = engine.applied(keyspace)?;
-        let (records, ended) = read_once(engine, keyspace, query)?;
+        let records = engine.select(keyspace, &selection)?;
+        if !records.is_empty() {
+            metrics::counter!("storaged_scanned_records_total").increment(records.len() as u64);
+        }
         if engine.applied(keyspace)? == applied {
-            return Ok(ReadPage { applied: applied.seq, records, ended });
-        }
-    }
-}
-
-fn read_once(
-    engine: &dyn Engine,
-    keyspace: Keyspace,
-    query: &PageQuery,
-) -> Result<(Vec<(Bytes, Record)>, bool), EngineError> {
-    let PageQuery { kind, prefix, after, records_max, bytes_max, .. } = query;
-    let mut records = Vec::new();
-    let after = if after < prefix {
-        // The prefix itself is the first name with this prefix, and `scan` starts behind it.
-        let key = RecordKey { kind: *kind, name: prefix.clone() };
-        records.extend(engine.get(keyspace, &key)?.map(|record| (key.name, record)));
-        prefix
-    } else {
-        after
-    };
-    let size = |(name, record): &(Bytes, Record)| name.len() + record.value.len() + ITEM_BYTES;
-    let mut bytes: usize = records.iter().map(size).sum();
-    loop {
-        // Reads only as many records as the page is likely to hold. Any others would be read again for the next page.
-        let room = bytes_max.saturating_sub(bytes);
-        let fitting = bytes.checked_div(records.len()).map_or(1, |average| room / average);
-        let step = fitting.min(records.len().clamp(1, STEP_RECORDS_MAX)).min(records_max.saturating_sub(records.len()));
-        if step == 0 {
-            return Ok((records, false));
-        }
-        let after = records.last().map_or(after, |(name, _)| name);
-        let mut read = engine.scan(keyspace, *kind, (!after.is_empty()).then_some(&after[..]), step, room)?;
-        metrics::counter!("storaged_scanned_records_total").increment(read.len() as u64);
-        let has_ended = read.last().is_none_or(|(name, _)| !name.starts_with(prefix));
-        read.retain(|(name, _)| name.starts_with(prefix));
-        bytes += read.iter().map(size).sum::<usize>();
-        records.extend(read);
-        if has_ended {
-            return Ok((records, true));
+            let bytes = records.iter().map(|(name, record)| name.len() + record.value.len()).sum();
+            return Ok(ReadPage { applied: applied.seq, ended: selection.has_room(records.len(), bytes), records });
         }
     }
 }
@@ -129,7 +93,7 @@ mod tests {
     use super::*;
     use doubles::MemoryEngine;
     use engine::{ApplyBatch, VersionedChange};
-    use types::{EntryId, Generation, PartitionId, RecordKind, Term};
+    use types::{EntryId, Generation, PageQuery, PartitionId, RecordKey, RecordKind, Term};
 
     const KEYSPACE: Keyspace = Keyspace { partition: PartitionId(1), generation: Generation(1) };
 
@@ -162,7 +126,7 @@ mod tests {
     fn a_scan_reads_all_names_with_the_prefix_and_no_others() {
         let engine = engine_with(&["a", "aa", "ab", "b", "ba\u{7f}", "bb", "c"]);
         let names = |query: PageQuery| {
-            let scanned = read(&engine, KEYSPACE, &query).unwrap();
+            let scanned = read(&engine, KEYSPACE, &query.into()).unwrap();
             let names: Vec<_> = scanned.records.into_iter().map(|(name, _)| name).collect();
             (names, scanned.ended)
         };

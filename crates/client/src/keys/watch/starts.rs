@@ -1,0 +1,99 @@
+//! Finds where each partition of a watch begins, and reports its current values if those are wanted.
+
+use super::events::WatchTarget;
+use super::initial_values::{self, StartPosition};
+use super::queue;
+use crate::error::Error;
+use crate::keys::client::Client;
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::collections::VecDeque;
+use types::PartitionId;
+
+/// How many partitions start together, or are asked for their position at a time.
+const PARTITIONS_MAX: usize = 512;
+/// How many partitions report their current values alone at a time.
+const VALUE_REQUESTS_MAX: usize = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Purpose {
+    Ordinary,
+    /// Of the target, only the heads of etcd namespaces are wanted.
+    Heads,
+    /// A partition whose changes are lost continues from now on.
+    Backup,
+}
+
+/// What a watch is.
+#[derive(Clone)]
+pub(super) struct Wanted {
+    pub(super) client: Client,
+    pub(super) target: WatchTarget,
+    pub(super) purpose: Purpose,
+    /// Report current values first, and again if changes were lost.
+    pub(super) with_current: bool,
+    pub(super) with_lifetimes: bool,
+    pub(super) batches: queue::Sender,
+}
+
+/// A partition without a position has to start alone.
+type Started = Result<Vec<(PartitionId, Option<StartPosition>)>, Error>;
+
+impl Wanted {
+    async fn start_alone(self, id: PartitionId) -> Started {
+        let Wanted { client, target, batches, .. } = &self;
+        let position = match self.purpose {
+            Purpose::Heads => initial_values::insist(|| initial_values::report_heads(client, id, batches)).await,
+            Purpose::Backup => initial_values::insist(|| initial_values::current_position(client, id)).await,
+            Purpose::Ordinary if self.with_current => {
+                initial_values::report_current_values(client, target, id, self.with_lifetimes, batches).await
+            }
+            Purpose::Ordinary => initial_values::current_position(client, id).await,
+        };
+        Ok(vec![(id, Some(position?))])
+    }
+
+    async fn start_together(self, ids: Vec<PartitionId>) -> Started {
+        let (WatchTarget::Key(names) | WatchTarget::Prefix(names)) = self.target;
+        let values = (self.with_current.then_some(names), self.with_lifetimes);
+        initial_values::start_together(&self.client, &ids, values, &self.batches).await
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Starts {
+    together: Vec<PartitionId>,
+    alone: VecDeque<PartitionId>,
+    running: FuturesUnordered<BoxFuture<'static, Started>>,
+}
+
+impl Starts {
+    pub(super) fn new(partitions: Vec<PartitionId>, purpose: Purpose) -> Starts {
+        // The other purposes don't let one partition wait for another that is unavailable.
+        match purpose == Purpose::Ordinary && partitions.len() > 1 {
+            true => Starts { together: partitions, ..Starts::default() },
+            false => Starts { alone: partitions.into(), ..Starts::default() },
+        }
+    }
+
+    pub(super) fn start_again(&mut self, partition: PartitionId) {
+        self.alone.push_back(partition);
+    }
+
+    /// The next partitions that have started. `None` if there are no more. Safe to cancel.
+    pub(super) async fn next(&mut self, wanted: &Wanted) -> Option<Result<Vec<(PartitionId, StartPosition)>, Error>> {
+        let reads_values = wanted.with_current && wanted.purpose == Purpose::Ordinary;
+        while self.running.len() < if reads_values { VALUE_REQUESTS_MAX } else { PARTITIONS_MAX }
+            && let Some(id) = self.alone.pop_front()
+        {
+            self.running.push(Box::pin(wanted.clone().start_alone(id)));
+        }
+        if self.running.is_empty() && !self.together.is_empty() {
+            let rest = self.together.split_off(self.together.len().min(PARTITIONS_MAX));
+            self.running.push(Box::pin(wanted.clone().start_together(std::mem::replace(&mut self.together, rest))));
+        }
+        let started = self.running.next().await?;
+        self.alone.extend(started.iter().flatten().filter(|(_, position)| position.is_none()).map(|(id, _)| *id));
+        Some(started.map(|all| all.into_iter().filter_map(|(id, position)| Some((id, position?))).collect()))
+    }
+}

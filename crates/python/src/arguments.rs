@@ -1,0 +1,60 @@
+//! Arguments and results as Python has them. A `Vec<u8>` is `bytes` there.
+
+use client::{Cursor, ListOptions, ScanItem};
+use pyo3::prelude::*;
+use types::{Condition, Fence, FencingToken, PartitionId, Seq};
+
+pub(crate) type FenceArgument = Option<(String, u64)>;
+/// A TTL in milliseconds, and a lease.
+pub(crate) type LifetimeArgument = (Option<u64>, Option<u64>);
+/// The prefix, `after`, `before`, the limit, `descending` and `keys_only`.
+pub(crate) type ListArguments = (Vec<u8>, Vec<u8>, Option<Vec<u8>>, Option<usize>, bool, bool);
+/// A key, its value and its version.
+pub(crate) type Item = (Vec<u8>, Vec<u8>, u64);
+
+#[derive(FromPyObject)]
+pub(crate) enum ConditionArgument {
+    /// Whether the key exists.
+    Exists(bool),
+    Version(u64),
+    Value(Vec<u8>),
+}
+
+pub(crate) fn condition(given: Option<ConditionArgument>) -> Condition {
+    match given {
+        None => Condition::None,
+        Some(ConditionArgument::Exists(true)) => Condition::Present,
+        Some(ConditionArgument::Exists(false)) => Condition::Absent,
+        Some(ConditionArgument::Version(version)) => Condition::Version(Seq(version)),
+        Some(ConditionArgument::Value(value)) => Condition::Value(value.into()),
+    }
+}
+
+pub(crate) fn fence(given: FenceArgument) -> Option<Fence> {
+    given.map(|(name, token)| Fence { name: name.into(), token: FencingToken(token) })
+}
+
+pub(crate) fn list_options((prefix, after, before, limit, descending, keys_only): ListArguments) -> ListOptions {
+    let options = ListOptions::prefix(prefix).after(after);
+    let options = limit.into_iter().fold(before.into_iter().fold(options, ListOptions::before), ListOptions::limit);
+    let options = if descending { options.descending() } else { options };
+    if keys_only { options.keys_only() } else { options }
+}
+
+pub(crate) fn item(ScanItem { key, value, version, .. }: ScanItem) -> Item {
+    (key.into(), value.into(), version.0)
+}
+
+/// `PARTITION:POSITION`, separated by commas.
+pub(crate) fn cursor_text(cursor: &Cursor) -> String {
+    let part = |(partition, position): (&PartitionId, &Seq)| format!("{}:{}", partition.0, position.0);
+    Vec::from_iter(cursor.positions.iter().map(part)).join(",")
+}
+
+pub(crate) fn parse_cursor(text: &str) -> Option<Cursor> {
+    let position = |part: &str| {
+        let (partition, position) = part.split_once(':')?;
+        Some((PartitionId(partition.parse().ok()?), Seq(position.parse().ok()?)))
+    };
+    Some(Cursor { positions: text.split(',').map(position).collect::<Option<_>>()? })
+}

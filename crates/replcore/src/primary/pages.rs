@@ -1,0 +1,74 @@
+//! Makes a page from what the driver has read of the state, and from the committed changes that the state lacked:
+//!
+//! ```text
+//! state as of `applied`  +  changes in the overlay after `applied` up to `committed`  =  partition as of `committed`
+//! ```
+
+use crate::partition_data::PartitionData;
+use bytes::Bytes;
+use types::{Page, PageItem, RangeQuery, Record, RecordKey, Seq};
+
+/// The size of a record on a page, in addition to its name and value.
+pub(crate) const ITEM_BYTES: usize = 16;
+
+/// What the driver has read of the state.
+#[derive(Clone, Hash, Debug)]
+pub(super) struct Stored {
+    /// The state's last entry.
+    pub(super) applied: Seq,
+    /// In the query's direction.
+    pub(super) records: Vec<(Bytes, Record)>,
+    /// The last name that was read. `None` if the range has no more.
+    pub(super) end: Option<Bytes>,
+}
+
+impl Stored {
+    pub(super) fn new(applied: Seq, records: Vec<(Bytes, Record)>, ended: bool) -> Stored {
+        let end = records.last().filter(|_| !ended).map(|(name, _)| name.clone());
+        Stored { applied, records, end }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.records.iter().map(|(name, record)| name.len() + record.value.len()).sum()
+    }
+
+    /// Drops the records that are hidden, or that a committed entry has replaced or deleted since.
+    pub(super) fn drop_outdated(&mut self, data: &PartitionData, query: &RangeQuery) {
+        let (applied, at) = (self.applied, data.committed);
+        let is_outdated = |name: &Bytes| {
+            let key = RecordKey { kind: query.kind, name: name.clone() };
+            data.overlay.newest_at(&key, at).is_some_and(|version| version.seq > applied)
+        };
+        self.records.retain(|(name, _)| query.range.contains(name) && !(applied < at && is_outdated(name)));
+    }
+
+    /// The page as of the last committed entry, and whether it has reached a limit. No record may be outdated.
+    pub(super) fn page(&self, data: &PartitionData, query: &RangeQuery) -> (Page, bool) {
+        let was_read = |name: &Bytes| self.end.as_ref().is_none_or(|end| query.order(name, end).is_le());
+        let is_wanted = |name: &Bytes| query.range.contains(name) && was_read(name);
+        let mut all: Vec<_> =
+            data.overlay.written_between(query.kind, is_wanted, self.applied, data.committed).collect();
+        let order = |one: &(&Bytes, _, _), other: &(&Bytes, _, _)| query.order(one.0, other.0);
+        // One more than fits shows that the page is not the last one.
+        if all.len() > query.records_max {
+            all.select_nth_unstable_by(query.records_max, order);
+            all.truncate(query.records_max + 1);
+        }
+        all.extend(self.records.iter().map(|(name, record)| (name, record.seq, &record.value)));
+        all.sort_by(order);
+
+        let (mut items, mut bytes) = (Vec::with_capacity(all.len().min(query.records_max)), 0);
+        for (name, seq, value) in &all {
+            let value = (!query.names_only && value.len() <= query.bytes_max).then(|| (*value).clone());
+            bytes += name.len() + value.as_ref().map_or(0, Bytes::len) + ITEM_BYTES;
+            if items.len() == query.records_max || (bytes > query.bytes_max && !items.is_empty()) {
+                break;
+            }
+            items.push(PageItem { name: (*name).clone(), seq: *seq, value, lifetime: None });
+        }
+        let is_cut = items.len() < all.len();
+        let resume = if is_cut { items.last().map(|item| item.name.clone()) } else { self.end.clone() };
+        let is_full = is_cut || items.len() == query.records_max;
+        (Page { items, at: data.committed, resume }, is_full)
+    }
+}

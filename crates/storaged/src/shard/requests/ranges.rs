@@ -1,0 +1,45 @@
+//! P74 (one request for each node): divides a read of a range among the partitions that this node leads.
+
+use crate::messaging::client_request::ClientRequest;
+use crate::messaging::reply_to::{ReplyTo, Whole};
+use crate::shard::worker::Shard;
+use replcore::{Event, Gathering, RequestHandle};
+use std::collections::BTreeMap;
+use types::{ErrorCode, PartitionId, RangePurpose, RangeQuery, Seq};
+use wire::ranges::RangeRead;
+use wire::requests::ClientOperation;
+
+impl Shard {
+    /// A client's request has arrived.
+    pub(in crate::shard) fn receive(&mut self, reply_to: ReplyTo, request: ClientRequest) {
+        let ClientOperation::ReadRange(read) = &request.operation else { return self.admit(reply_to, request, None) };
+        let (view, own) = (&self.context.view, self.context.identity.node);
+        let leads = |partition: PartitionId| view.configuration(partition).is_some_and(|it| it.primary() == Some(own));
+        // The first partition stays in any case. If it has moved, it tells the client so.
+        let led: Vec<_> = read.partitions.iter().filter(|(id, _)| *id == request.partition || leads(*id)).collect();
+        let whole = Whole::new(reply_to, Gathering::new(read.query.purpose, led.len()));
+        let mut by_shard: BTreeMap<usize, Vec<_>> = BTreeMap::new();
+        for &(partition, at) in led {
+            let part = RangeRead { query: read.query.clone(), partitions: vec![(partition, at)] };
+            let part = ClientRequest::new(partition, ClientOperation::ReadRange(Box::new(part)), request.deadline);
+            let of_shard = by_shard.entry(self.context.shards.index_of(partition)).or_default();
+            of_shard.push((ReplyTo::Part(whole.clone(), partition), part));
+        }
+        drop(whole);
+        let here = by_shard.remove(&self.context.index).unwrap_or_default();
+        for (index, parts) in by_shard {
+            for (reply_to, part) in self.context.shards.at(index).offer_parts(parts) {
+                self.refuse(reply_to, part.partition, ErrorCode::Overloaded, None);
+            }
+        }
+        here.into_iter().for_each(|(reply_to, part)| self.admit(reply_to, part, None));
+    }
+
+    /// The event for one partition. `at` is in the numbers of clients.
+    pub(super) fn read_of_range(&mut self, handle: RequestHandle, query: RangeQuery, at: Seq) -> Event {
+        if query.purpose == RangePurpose::Count {
+            self.expiry.pace.count_reads_page(self.now);
+        }
+        Event::read_range(handle, query, self.context.session_state.version_offset().take_position(at))
+    }
+}

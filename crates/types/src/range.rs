@@ -1,0 +1,255 @@
+//! Ranges of keys, and reads of a range in several partitions at once.
+
+use crate::ids::{PartitionId, Seq};
+use crate::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
+use crate::namespaces;
+use crate::page::{Page, PageQuery};
+use crate::record::RecordKind;
+use bytes::Bytes;
+use std::cmp::Ordering;
+
+/// The keys with a prefix, from `start` on and before `end`. The prefix decides about partitions and permissions.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[non_exhaustive]
+pub struct KeyRange {
+    /// What all keys begin with.
+    pub prefix: Bytes,
+    /// The least key.
+    pub start: Bytes,
+    /// The first key beyond the range.
+    pub end: Option<Bytes>,
+    /// Leave out the keys of [namespaces], unless the prefix names them.
+    pub hides_namespaces: bool,
+}
+
+/// The least key that is greater.
+fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
+impl KeyRange {
+    /// All keys with this prefix.
+    pub fn of_prefix(prefix: Bytes) -> KeyRange {
+        KeyRange { prefix, ..KeyRange::default() }
+    }
+
+    /// Only the keys after this one. The empty key changes nothing.
+    #[must_use]
+    pub fn after(self, key: &[u8]) -> KeyRange {
+        if key.is_empty() { self } else { KeyRange { start: self.start.max(successor(key)), ..self } }
+    }
+
+    /// Only the keys before this one.
+    #[must_use]
+    pub fn before(self, key: Bytes) -> KeyRange {
+        KeyRange { end: self.end.into_iter().chain([key]).min(), ..self }
+    }
+
+    /// Whether the key belongs to the range, if it exists.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        key.starts_with(&self.prefix)
+            && *self.start <= *key
+            && self.end.as_ref().is_none_or(|end| *key < **end)
+            && !self.hides(key)
+    }
+
+    fn hides(&self, key: &[u8]) -> bool {
+        self.hides_namespaces && namespaces::is_hidden(key, &self.prefix)
+    }
+
+    /// The least possible key, and the first one beyond the range. Hidden keys may lie between them.
+    pub fn bounds(&self) -> (Bytes, Option<Bytes>) {
+        let beyond_prefix = self.prefix.iter().rposition(|byte| *byte != u8::MAX).map(|last| {
+            let mut end = self.prefix[..=last].to_vec();
+            end[last] += 1;
+            Bytes::from(end)
+        });
+        ((&self.prefix).max(&self.start).clone(), beyond_prefix.into_iter().chain(self.end.clone()).min())
+    }
+}
+
+/// A range that was read from one partition, when that was at this position.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub struct ListedRange {
+    /// The keys on which the reader depends.
+    pub range: KeyRange,
+    /// The last entry that the reader has seen.
+    pub at: Seq,
+}
+
+impl ListedRange {
+    /// See the fields.
+    pub fn new(range: KeyRange, at: Seq) -> ListedRange {
+        ListedRange { range, at }
+    }
+}
+
+/// Why a range is read.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum RangePurpose {
+    /// A page may end early, such as before a locked key.
+    Scan,
+    /// P75 (lists): a page ends only at its limits, or with the range.
+    List,
+    /// P31 (expired keys): a page leaves out the keys whose TTL is over, and doesn't wait until they are deleted.
+    Count,
+    /// P75 (lists): nothing is read. The answer says whether the range has changed since a position.
+    Check,
+}
+
+/// Selects the first or the last records of a range.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub struct RangeQuery {
+    /// The kind of records to return.
+    pub kind: RecordKind,
+    /// Their names.
+    pub range: KeyRange,
+    /// Why they are read.
+    pub purpose: RangePurpose,
+    /// Begin with the greatest name.
+    pub descending: bool,
+    /// As [`PageQuery::records_max`].
+    pub records_max: usize,
+    /// As [`PageQuery::bytes_max`].
+    pub bytes_max: usize,
+    /// Leave out all values.
+    pub names_only: bool,
+    /// Tell which values expire. Only for users' keys.
+    pub with_lifetimes: bool,
+}
+
+impl RangeQuery {
+    /// A full page of users' keys, in ascending order.
+    pub fn new(range: KeyRange, purpose: RangePurpose) -> RangeQuery {
+        RangeQuery {
+            kind: RecordKind::User,
+            range,
+            purpose,
+            descending: false,
+            records_max: PAGE_RECORDS_MAX,
+            bytes_max: PAGE_BYTES_DEFAULT,
+            names_only: purpose == RangePurpose::Count,
+            with_lifetimes: false,
+        }
+    }
+
+    /// [`Ordering::Less`] if `one` comes first in the query's direction.
+    pub fn order(&self, one: &[u8], other: &[u8]) -> Ordering {
+        if self.descending { other.cmp(one) } else { one.cmp(other) }
+    }
+
+    /// The query for what follows a page that ends at this name.
+    #[must_use]
+    pub fn continued(&self, name: &Bytes) -> RangeQuery {
+        let range = self.range.clone();
+        let range = match (self.descending, range.hides(name)) {
+            (false, false) => range.after(name),
+            (false, true) => range.after(&namespaces::last_key()),
+            (true, false) => range.before(name.clone()),
+            (true, true) => range.before(namespaces::ROOT.into()),
+        };
+        RangeQuery { range, ..*self }
+    }
+
+    /// The part of the range up to this name, which belongs to it.
+    pub fn range_through(&self, name: &Bytes) -> KeyRange {
+        match self.descending {
+            false => self.range.clone().before(successor(name)),
+            true => KeyRange { start: (&self.range.start).max(name).clone(), ..self.range.clone() },
+        }
+    }
+
+    /// The same for nodes before 0.7, if they can answer it. They hide no namespaces.
+    pub fn to_page_query(&self) -> Option<PageQuery> {
+        let RangeQuery { kind, ref range, purpose, descending, records_max, bytes_max, names_only, with_lifetimes } =
+            *self;
+        let after = match range.start.last() {
+            None => Bytes::new(),
+            Some(0) => range.start.slice(..range.start.len() - 1),
+            Some(_) => return None,
+        };
+        let is_old = matches!(purpose, RangePurpose::Scan | RangePurpose::Count) && !descending && range.end.is_none();
+        let prefix = range.prefix.clone();
+        is_old.then_some(PageQuery { kind, prefix, after, records_max, bytes_max, names_only, with_lifetimes })
+    }
+}
+
+impl From<PageQuery> for RangeQuery {
+    fn from(query: PageQuery) -> RangeQuery {
+        let PageQuery { kind, prefix, after, records_max, bytes_max, names_only, with_lifetimes } = query;
+        let (range, purpose) = (KeyRange::of_prefix(prefix).after(&after), RangePurpose::Scan);
+        RangeQuery { kind, range, purpose, descending: false, records_max, bytes_max, names_only, with_lifetimes }
+    }
+}
+
+/// P74 (one request for each node): what one partition answers to a [`RangeQuery`].
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub struct RangePart {
+    /// The partition.
+    pub partition: PartitionId,
+    /// Its records, in the query's direction. A count and a check get none.
+    pub page: Page,
+    /// How many records the page covers.
+    pub count: u64,
+    /// For a check: the range has changed, or the partition no longer knows.
+    pub has_changed: bool,
+}
+
+impl RangePart {
+    /// The part with this page.
+    pub fn new(partition: PartitionId, page: Page) -> RangePart {
+        RangePart { partition, count: page.items.len() as u64, page, has_changed: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEYS: [&[u8]; 10] =
+        [b"A", b"_etcd/{a}/1", b"_etcd/{b}/1", b"a", b"a\0", b"a\xff", b"a\xff\xff", b"b", b"\xff", b"\xff\xff"];
+
+    fn ranges() -> impl Iterator<Item = KeyRange> {
+        let bounds = || KEYS.into_iter().chain([&b""[..]]).map(Bytes::from_static);
+        let of_prefix = move |prefix: Bytes| {
+            let whole = KeyRange { hides_namespaces: true, ..KeyRange::of_prefix(prefix) };
+            let after = bounds().map(move |key| whole.clone().after(&key));
+            after.flat_map(move |range| {
+                bounds().map(move |key| if key.is_empty() { range.clone() } else { range.clone().before(key) })
+            })
+        };
+        bounds().flat_map(of_prefix)
+    }
+
+    /// Guards against an engine that reads too little or too much, also where a prefix ends with the greatest byte.
+    #[test]
+    fn the_bounds_enclose_exactly_the_keys_of_a_range() {
+        for range in ranges() {
+            let (least, beyond) = range.bounds();
+            for key in KEYS.into_iter().filter(|key| !range.hides(key)) {
+                let is_within = *least <= *key && beyond.as_ref().is_none_or(|beyond| *key < **beyond);
+                assert_eq!(range.contains(key), is_within, "{key:?} in {range:?}");
+            }
+        }
+    }
+
+    /// Guards against a key that two pages both have, or neither.
+    #[test]
+    fn any_name_divides_a_range_in_both_directions() {
+        for (range, descending) in ranges().flat_map(|range| [(range.clone(), false), (range, true)]) {
+            let query = RangeQuery { descending, ..RangeQuery::new(range, RangePurpose::List) };
+            for name in KEYS.map(Bytes::from_static) {
+                let (first, rest) = (query.range_through(&name), query.continued(&name).range);
+                for key in KEYS {
+                    let is_first = query.order(key, &name).is_le();
+                    let expected = [is_first, !is_first].map(|side| side && query.range.contains(key));
+                    assert_eq!([first.contains(key), rest.contains(key)], expected, "{key:?}, {name:?}, {query:?}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Starts the servers.
+
+use super::hosts::VIEWLEADERS;
+use super::{node, services, session, viewleaders};
+use crate::network::{Host, Network};
+use crate::world::{World, locked};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+/// What the faults may know about the cluster.
+#[derive(Clone, Default)]
+pub(crate) struct Cluster {
+    /// The viewleader that has last accepted a node.
+    leader: Arc<Mutex<Host>>,
+}
+
+impl Cluster {
+    /// With `nodes_are_old`, the nodes know only the requests of release 0.6.
+    pub(crate) fn start(world: &World, network: &Network, directory: &Path, nodes_are_old: bool) -> Cluster {
+        let cluster = Cluster::default();
+        VIEWLEADERS.into_iter().for_each(|host| viewleaders::start(world.fork(), network, host, directory));
+        for node in node::start_all(network, nodes_are_old) {
+            services::serve(&node, network);
+            tokio::spawn(session::keep(node, cluster.leader.clone()));
+        }
+        cluster
+    }
+
+    pub(crate) fn leader(&self) -> Host {
+        *locked(&self.leader)
+    }
+}
