@@ -35,7 +35,7 @@ pub fn divide(bytes: usize) {
 
 /// How many bytes are in use.
 pub fn used() -> usize {
-    PARTS.iter().map(|(memory, _)| memory.used()).sum::<usize>() + WATCHES.used()
+    PARTS.iter().map(|(memory, _)| memory.used()).sum()
 }
 
 /// Less is not worth counting.

@@ -40,6 +40,10 @@ class Playground:
     def kill_a_node(self):
         os.kill(next(iter(self.pids("storaged").values())), signal.SIGKILL)
 
+    def kill_the_primary_of(self, key):
+        primary = json.loads(self.dhtctl(f"route {key} --json").stdout)["replicas"][0]
+        os.kill(self.pids("storaged")[primary["address"]], signal.SIGKILL)
+
     def kill_the_leading_viewleader(self):
         members = json.loads(self.dhtctl("status --json", check=False).stdout)["leaders"]
         (address,) = [member["address"] for member in members if member["role"] == "leader"]

@@ -32,7 +32,24 @@
 //! # }
 //! ```
 //!
-//! # Scans and TTLs
+//! A function can read, decide and write. It runs again if something that it has read has changed:
+//!
+//! ```no_run
+//! # use ringleader::{Client, Error, ListOptions};
+//! # async fn take_the_oldest_job(client: Client) -> Result<(), Error> {
+//! let job = client.run_transaction(|tx| async move {
+//!     let oldest = tx.list(ListOptions::prefix("{jobs}/").limit(1)).await?.pop();
+//!     oldest.iter().try_for_each(|job| tx.delete(job.key.clone()))?;
+//!     Ok::<_, Error>(oldest)
+//! });
+//! println!("{:?}", job.await?);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Lists, scans and TTLs
+//!
+//! [`Client::list`] shows up to 10,000 keys at one instant. A scan has no limit, but is not a snapshot:
 //!
 //! ```no_run
 //! # use ringleader::{Client, Error, ScanOptions};

@@ -77,7 +77,8 @@ pub(crate) fn show_memory(budget: MemoryBudget, replicas: MemoryUse) {
         ("history", replicas.history),
         ("traffic", memory::used()),
         ("cache", budget.cache()),
-        ("index", budget.index),
+        ("index", budget.index.saturating_sub(memory::WATCHES.used())),
+        ("watches", memory::WATCHES.used()),
     ] {
         gauge!("storaged_memory_bytes", "part" => part).set(bytes as f64);
     }

@@ -1,0 +1,124 @@
+"""Lists, alone and in transactions."""
+
+import asyncio
+import threading
+import warnings
+
+import pytest
+import ringleader
+import ringleader.asyncio
+
+
+@pytest.fixture(params=["plain", "tag"])
+def prefix(request, key):
+    return key + b"/" if request.param == "plain" else b"{%s}/" % key
+
+
+@pytest.fixture
+def tag(key):
+    return b"{%s}/" % key
+
+
+def names(items):
+    return b"".join(item.key[-1:] for item in items)
+
+
+def fill(db, prefix, letters):
+    db.transact(lambda tx: [tx.put(prefix + bytes([letter]), bytes([letter])) for letter in letters])
+
+
+def test_a_list_has_bounds_a_limit_and_a_direction(db, prefix):
+    fill(db, prefix, b"abcdef")
+    assert db.list(prefix) == list(db.scan(prefix))
+    assert names(db.list(prefix, after=prefix + b"b", before=prefix + b"f")) == b"cde"
+    assert names(db.list(prefix, before=prefix + b"e", descending=True, limit=2)) == b"dc"
+    assert [item.value for item in db.list(prefix, limit=2, keys_only=True)] == [b"", b""]
+    assert db.list(prefix, limit=0) == db.list(prefix, after=prefix + b"d", before=prefix + b"b") == []
+    with pytest.raises(ringleader.InvalidError, match="limit"):
+        db.list(prefix, limit=-1)
+
+
+def test_a_watch_continues_a_list(db, prefix):
+    fill(db, prefix, b"a")
+    listing = db.list(prefix)
+    db.put(prefix + b"b", "")
+    with db.watch(prefix=prefix, after=listing.cursor) as watch:
+        assert watch.next(10).key == prefix + b"b"
+
+
+def test_the_cursor_of_a_tag_resumes_with_all_partitions_too(db, tag):
+    """Version 0.6 gave it so."""
+    cursor = db.list(tag[1:]).cursor
+    db.put(tag + b"a", "")
+    with db.watch(prefix=tag, after=cursor) as watch:
+        assert watch.next(10).key == tag + b"a"
+        assert "," in cursor and "," not in watch.cursor
+    with pytest.raises(ringleader.InvalidError, match="no cursor"):
+        db.watch(prefix=tag[1:], after=watch.cursor).next(1)
+
+
+def test_a_transaction_lists_its_own_writes_before_the_limit(db, tag):
+    fill(db, tag, b"abcd")
+
+    def change(tx):
+        tx.delete(tag + b"a")
+        tx.delete(tag + b"b")
+        tx.incr(tag + b"0", 5)
+        tx.put(tag + b"c", "new")
+        return [item.value for item in tx.list(tag, limit=3)], names(tx.list(tag, descending=True, limit=9))
+
+    assert db.transact(change) == ([b"5", b"new", b"d"], b"dc0")
+
+
+@pytest.mark.parametrize(("inserted", "runs"), [(b"a", 2), (b"c", 2), (b"e", 1)])
+def test_only_an_insert_that_the_list_would_have_had_repeats_the_function(db, tag, inserted, runs):
+    fill(db, tag, b"bd")
+    seen = []
+
+    def function(tx):
+        seen.append(tx.list(tag, limit=2))
+        if len(seen) == 1:
+            db.put(tag + inserted, "")
+        tx.put(tag[1:], "elsewhere")
+
+    db.transact(function)
+    assert len(seen) == runs
+
+
+def test_a_transaction_refuses_other_ranges(db, tag):
+    with pytest.raises(ringleader.InvalidError, match="give them one hash tag"):
+        db.transact(lambda tx: tx.list("jobs/"))
+    with pytest.raises(ringleader.InvalidError, match="only one hash tag"):
+        db.transact(lambda tx: (tx.list(tag), tx.list("{other}/")))
+
+
+def test_a_read_through_the_client_in_a_function_gets_a_warning(db, key, cluster):
+    with pytest.warns(UserWarning, match="not part of the transaction") as warned:
+        db.transact(lambda _: (db.get(key), db.list(key), db.count(key), list(db.scan(key))))
+    assert [warning.filename for warning in warned] == [__file__] * 4
+
+    async def beside_a_function():
+        async with ringleader.asyncio.Client(cluster.leaders) as db:
+            await asyncio.gather(db.transact(lambda _: asyncio.sleep(0.2)), db.get(key))
+            with pytest.warns(UserWarning, match="not part of the transaction"):
+                await db.transact(lambda _: db.get(key))
+
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        db.get(key)
+        asyncio.run(beside_a_function())
+
+
+def test_contended_transactions_take_turns(db, key):
+    runs = []
+
+    def add(tx):
+        runs.append(tx)
+        tx.put(key, str(int(tx.get(key) or 0) + 1))
+
+    threads = [threading.Thread(target=lambda: [db.transact(add) for _ in range(10)]) for _ in range(16)]
+    for step in (threading.Thread.start, threading.Thread.join):
+        for thread in threads:
+            step(thread)
+    assert db.get(key) == b"160"
+    assert len(runs) < 320, "if they raced, most runs would be in vain"
