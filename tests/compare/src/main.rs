@@ -4,11 +4,11 @@
 //! - [`builds`]: the two versions
 //! - [`stores`]: starting Ringleader, etcd and Redis
 //! - [`measurement`]: one round with one store
-//! - [`bulk`] and [`namespaces`]: the other workloads
+//! - [`bulk`], [`namespaces`] and [`prefixes`]: the other workloads
 //! - [`interleaving`]: one round with all stores at once
 //! - [`statistics`]: medians, ratios, and which differences are more than noise
 //! - [`report`]: the tables and the JSON
-//! - `bin/compare-load`: the clients of etcd and Redis
+//! - `bin/compare-load`: the clients of etcd and Redis, and those of `prefixes`
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line program's output")]
 
 mod builds;
@@ -16,6 +16,7 @@ mod bulk;
 mod interleaving;
 mod measurement;
 mod namespaces;
+mod prefixes;
 mod report;
 mod statistics;
 mod stores;
@@ -23,6 +24,7 @@ mod stores;
 use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
 use measurement::{LOADS, Sample, VALUE_BYTES};
+use prefixes::Prefixes;
 use report::Report;
 use std::path::{Path, PathBuf};
 use stores::{Access, OtherStore, Store};
@@ -54,6 +56,8 @@ enum Workload {
     Pipelines,
     /// Over HTTP.
     Watchers,
+    /// Lists, counts, transactions and watches, with the Rust library.
+    Prefixes,
 }
 
 /// Compare the speed of the working tree with that of a commit, and with other stores.
@@ -83,6 +87,9 @@ struct Arguments {
     /// Measure this dhtctl instead of the working tree's.
     #[arg(long, value_name = "FILE", conflicts_with = "encryption")]
     program: Option<PathBuf>,
+    /// Use this compare-load instead of building one.
+    #[arg(long, value_name = "FILE")]
+    load_program: Option<PathBuf>,
     /// Start the working tree's playground with --preferred-primary.
     #[arg(long, conflicts_with = "encryption")]
     preferred_primary: bool,
@@ -104,6 +111,12 @@ struct Arguments {
     /// For the workload `tenants`.
     #[arg(long, value_name = "N", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     tenants: u32,
+    /// For the workload `prefixes`: only these loads.
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = prefixes::LOADS.map(|(name, _)| name))]
+    loads: Vec<String>,
+    /// For the workload `prefixes`.
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    clients: u32,
     /// How often to measure everything. A verdict needs at least 7 rounds.
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
@@ -118,10 +131,13 @@ struct Arguments {
 }
 
 fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+    let mut arguments = Arguments::parse();
     let directory = target_directory()?.join("compare");
     std::fs::create_dir_all(&directory).with_context(|| format!("can't create {}", directory.display()))?;
     let stores = prepare(&arguments, &directory)?;
+    if arguments.workloads.iter().any(|workload| matches!(workload, Workload::Prefixes)) {
+        arguments.load_program = Some(load_program(&arguments, &directory)?);
+    }
     let mut rounds: Vec<Vec<Vec<Sample>>> = vec![Vec::new(); stores.len()];
     for round in 0..arguments.rounds as usize {
         eprintln!("round {} of {}", round + 1, arguments.rounds);
@@ -159,6 +175,11 @@ fn measure(store: &Store, directory: &Path, arguments: &Arguments) -> Result<Vec
         Workload::HotKey => bulk::hot_key(&store.start(directory)?, arguments.seconds),
         Workload::Pipelines => bulk::pipelines(&store.start(directory)?),
         Workload::Watchers => bulk::watchers(&store.start(directory)?, directory),
+        Workload::Prefixes => {
+            let program = arguments.load_program.as_deref().context("compare-load was not built")?;
+            let Arguments { ref loads, clients, seconds, .. } = *arguments;
+            Prefixes { program, loads, clients, seconds }.measure(store, directory)
+        }
     });
     Ok(samples.collect::<Result<Vec<_>>>()?.concat())
 }
@@ -182,8 +203,8 @@ fn prepare(arguments: &Arguments, directory: &Path) -> Result<Vec<Store>> {
         None => Some(builds::build_commit(builds::commit_before_changes()?, directory)?),
     };
     let access = match (arguments.redis_port, arguments.etcd_port) {
-        (true, _) => Access::RedisPort { load: builds::build_load(directory)? },
-        (_, true) => Access::EtcdPort { load: builds::build_load(directory)? },
+        (true, _) => Access::RedisPort { load: load_program(arguments, directory)? },
+        (_, true) => Access::EtcdPort { load: load_program(arguments, directory)? },
         _ => Access::Plain,
     };
     // The working tree is built after the commit, so that target/release has its programs afterwards.
@@ -204,12 +225,16 @@ fn prepare(arguments: &Arguments, directory: &Path) -> Result<Vec<Store>> {
     }
     stores.extend(old.map(|old| Store::ringleader("old", old, access)));
     if !others.is_empty() {
-        let load = builds::build_load(directory)?;
+        let load = load_program(arguments, directory)?;
         for (store, program) in others {
             stores.push(Store::other(store, program, load.clone())?);
         }
     }
     Ok(stores)
+}
+
+fn load_program(arguments: &Arguments, directory: &Path) -> Result<PathBuf> {
+    arguments.load_program.clone().map_or_else(|| builds::build_load(directory), Ok)
 }
 
 /// The order in which a round measures so many stores. The first one may find a colder or a quieter machine, so they

@@ -24,6 +24,12 @@ pub(crate) enum Figure {
     CpuUs,
     /// Of the process that needed most, among those that hold data.
     PeakMemoryMib,
+    /// Of all processes that hold data, together.
+    AddedMemoryMib,
+    /// How many cores the processes that hold data keep busy.
+    Cores,
+    /// A rate beside another load, divided by the rate without it.
+    ShareOfRate,
 }
 
 impl Figure {
@@ -36,11 +42,14 @@ impl Figure {
             Figure::P99Ms => "p99 (ms)",
             Figure::CpuUs => "servers' CPU time (µs)",
             Figure::PeakMemoryMib => "peak memory (MiB)",
+            Figure::AddedMemoryMib => "added memory (MiB)",
+            Figure::Cores => "servers' cores",
+            Figure::ShareOfRate => "share of the rate alone",
         }
     }
 
     pub(crate) fn more_is_better(self) -> bool {
-        matches!(self, Figure::PerSecond | Figure::Served)
+        matches!(self, Figure::PerSecond | Figure::Served | Figure::ShareOfRate)
     }
 }
 

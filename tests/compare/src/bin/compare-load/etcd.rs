@@ -11,7 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
 /// Clients share connections, as they do in etcd's own benchmark.
-const CLIENTS_PER_CONNECTION: usize = 16;
+pub(crate) const CLIENTS_PER_CONNECTION: usize = 16;
 
 #[derive(Clone, PartialEq, Message)]
 struct PutRequest {
@@ -64,18 +64,22 @@ struct ResponseHeader {
 
 pub(crate) struct EtcdConnection(Grpc<Channel>);
 
+/// One for each of so many clients.
+pub(crate) async fn connect(servers: &[String], count: usize) -> Result<Vec<EtcdConnection>> {
+    let channels = channels(servers, count).await?.into_iter();
+    let shared = channels.flat_map(|channel| std::iter::repeat_n(channel, CLIENTS_PER_CONNECTION));
+    Ok(shared.take(count).map(|channel| EtcdConnection(Grpc::new(channel))).collect())
+}
+
 /// Connects to the leader once there is one. The other members would have to ask it about each request. Each front calls
 /// itself the leader, so the connections are spread over them.
-pub(crate) async fn connect(servers: &[String], count: usize) -> Result<Vec<EtcdConnection>> {
+pub(crate) async fn channels(servers: &[String], clients: usize) -> Result<Vec<Channel>> {
     let leaders = until_ready(async || leaders(servers).await).await?;
-    let mut connections = Vec::new();
-    for leader in leaders.into_iter().cycle().take(count.div_ceil(CLIENTS_PER_CONNECTION)) {
-        let channel = open(leader).await?;
-        let rest = count - connections.len();
-        let shared = (0..rest.min(CLIENTS_PER_CONNECTION)).map(|_| EtcdConnection(Grpc::new(channel.clone())));
-        connections.extend(shared);
+    let mut channels = Vec::new();
+    for leader in leaders.into_iter().cycle().take(clients.div_ceil(CLIENTS_PER_CONNECTION)) {
+        channels.push(open(leader).await?);
     }
-    Ok(connections)
+    Ok(channels)
 }
 
 async fn leaders(servers: &[String]) -> Result<Vec<&String>> {

@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 /// Longer latencies count as this one.
-const LATENCY_US_MAX: u64 = 600_000_000;
+pub(crate) const LATENCY_US_MAX: u64 = 600_000_000;
 /// How many clients write the keys before they are read.
 const FILLING_CLIENTS: usize = 64;
 /// How long new servers may take until they serve.
@@ -60,18 +60,7 @@ impl Load {
         let clients = connections.iter_mut().zip(0..);
         try_join_all(clients.map(|(connection, number)| self.request(connection, number, until, &latencies_us)))
             .await?;
-        let elapsed = started.elapsed();
-        let cpu_us = cpu_time.elapsed_us()?;
-        let latencies_us = latencies_us.into_inner();
-        let operations = latencies_us.len() as f64;
-        let ms = |quantile| latencies_us.value_at_quantile(quantile) as f64 / 1000.0;
-        Ok(json!({
-            "per_second": operations / elapsed.as_secs_f64(),
-            "latency_ms": { "p50": ms(0.5), "p99": ms(0.99), "max": ms(1.0) },
-            "servers_processor_us_per_operation": cpu_us as f64 / operations,
-            // The first error ends the measurement.
-            "errors": {},
-        }))
+        Ok(results(&latencies_us.borrow(), started.elapsed(), cpu_time.elapsed_us()?))
     }
 
     /// Writes every key whose number divided by `count` leaves `number`.
@@ -107,8 +96,21 @@ impl Load {
     }
 }
 
+/// The JSON of `dhtctl bench`.
+pub(crate) fn results(latencies_us: &Histogram<u64>, elapsed: Duration, cpu_us: u64) -> Value {
+    let operations = latencies_us.len() as f64;
+    let ms = |quantile| latencies_us.value_at_quantile(quantile) as f64 / 1000.0;
+    json!({
+        "per_second": operations / elapsed.as_secs_f64(),
+        "latency_ms": { "p50": ms(0.5), "p99": ms(0.99), "max": ms(1.0) },
+        "servers_processor_us_per_operation": cpu_us as f64 / operations,
+        // The first error ends the measurement.
+        "errors": {},
+    })
+}
+
 /// Marsaglia's 64-bit xorshift, which `dhtctl bench` uses, too.
-fn xorshift(mut x: u64) -> u64 {
+pub(crate) fn xorshift(mut x: u64) -> u64 {
     x ^= x << 13;
     x ^= x >> 7;
     x ^ x << 17

@@ -6,18 +6,21 @@
 //! - [`load`]: the clients' requests, and what is measured
 //! - [`etcd`] and [`redis`]: the connections
 //! - [`tenants`]: the load of many small clients of etcd
+//! - [`prefixes`]: the loads on groups of keys, also for Ringleader's library
 //! - [`cpu_time`]: the CPU time of the servers
 #![allow(clippy::print_stdout, reason = "a command-line program's output")]
 
 mod cpu_time;
 mod etcd;
 mod load;
+mod prefixes;
 mod redis;
 mod tenants;
 
-use anyhow::Result;
+use anyhow::{Context, Result, bail};
 use clap::{Parser, ValueEnum};
 use load::Load;
+use prefixes::{Plan, PrefixLoad};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -26,6 +29,8 @@ enum Store {
     Redis,
     /// Through its Redis port.
     Ringleader,
+    /// Ringleader, through its Rust library.
+    Library,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -36,14 +41,16 @@ enum Workload {
     Tenants,
     /// One put of the tenant after those.
     FirstPut,
+    /// The one that --load names.
+    Prefixes,
 }
 
-/// Put a load on etcd or Redis, for `compare`.
+/// Put a load on a store, for `compare`.
 #[derive(Parser)]
 struct Arguments {
     store: Store,
     workload: Workload,
-    /// All members of the etcd cluster, or the Redis primary.
+    /// All members of the etcd cluster, the Redis primary, or the viewleaders.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', required = true)]
     servers: Vec<String>,
     /// The servers' processes, to measure their CPU time.
@@ -60,6 +67,8 @@ struct Arguments {
     /// Has a directory with the credentials of each tenant.
     #[arg(long, value_name = "DIR")]
     credentials: Option<std::path::PathBuf>,
+    #[arg(long, value_name = "NAME")]
+    load: Option<PrefixLoad>,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -71,6 +80,7 @@ async fn main() -> Result<()> {
         Workload::Tenants => tenants::run(servers, credentials, tenants, arguments.seconds, &arguments.pids).await?,
         Workload::FirstPut => tenants::first_put(&servers[0], credentials, tenants).await?,
         Workload::Put | Workload::Get => single_keys(arguments).await?,
+        Workload::Prefixes => groups_of_keys(arguments).await?,
     };
     println!("{results}");
     Ok(())
@@ -90,5 +100,21 @@ async fn single_keys(arguments: Arguments) -> Result<serde_json::Value> {
         Store::Etcd => load.run(etcd::connect(&arguments.servers, count).await?).await?,
         Store::Redis => load.run(redis::connect(&arguments.servers, count).await?).await?,
         Store::Ringleader => load.run(redis::connect_to_ringleader(&arguments.servers, count).await?).await?,
+        Store::Library => bail!("use dhtctl bench for puts and gets"),
     })
+}
+
+async fn groups_of_keys(arguments: Arguments) -> Result<serde_json::Value> {
+    let plan = Plan {
+        load: arguments.load.context("--load is missing")?,
+        clients: arguments.clients as usize,
+        value: vec![b'v'; arguments.value_bytes as usize].into(),
+        duration: Duration::from_secs(arguments.seconds),
+        pids: arguments.pids,
+    };
+    match arguments.store {
+        Store::Etcd => plan.run_on_etcd(&arguments.servers).await,
+        Store::Library => plan.run_on_library(&arguments.servers).await,
+        Store::Redis | Store::Ringleader => bail!("Redis has no loads on prefixes"),
+    }
 }
