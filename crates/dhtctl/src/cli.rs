@@ -5,7 +5,7 @@ use crate::commands::coordination::{lease, lock_exec, locks};
 use crate::commands::etcd::{front, namespace};
 use crate::commands::help::{completion, examples, groups, man};
 use crate::commands::inspection::{doctor, leaders, nodes, partitions, ring, status, top, verify};
-use crate::commands::keys::{batch, incr, prefixes, range, scan, scratch, single_key, ttl, txn, watch};
+use crate::commands::keys::{batch, incr, list, prefixes, range, scan, scratch, single_key, ttl, txn, watch};
 use crate::commands::kubernetes;
 use crate::commands::operation::{cluster_settings, node, rebalance, recover, servers};
 use crate::commands::transfer::{backup, export, import, restore};
@@ -67,6 +67,8 @@ enum Command {
     Scan(scan::ScanFlags),
     /// List the names of all keys, or of those with a prefix.
     Ls(scan::LsFlags),
+    /// List the keys with a prefix as they were at one instant.
+    List(list::ListFlags),
     /// Write all keys, or those with a prefix, as lines of JSON.
     Export(export::ExportFlags),
     /// Bring keys from an export, a spreadsheet, etcd, Consul or Redis.
@@ -226,6 +228,7 @@ async fn run_command(globals: &GlobalFlags, command: Command) -> Result<Exit, Fa
         Command::RangeSearch(flags) => range::search(globals, flags).await,
         Command::Scan(flags) => scan::run(globals, flags).await,
         Command::Ls(flags) => scan::run(globals, flags.into()).await,
+        Command::List(flags) => list::run(globals, flags).await,
         Command::Export(flags) => export::run(globals, flags).await,
         Command::Import(flags) => import::run(globals, flags).await,
         Command::Backup(flags) => backup::run(globals, flags).await,
@@ -441,6 +444,8 @@ mod tests {
             "dhtctl watch key --from 3 --with-current",
             "dhtctl watch --view --with-current",
             "dhtctl scan key",
+            "dhtctl list",
+            "dhtctl list p --limit many",
             "dhtctl setr key value --ttl soon",
             "dhtctl setr key value --ttl 3s --lease l7",
             "dhtctl setr key value --lease jobs",

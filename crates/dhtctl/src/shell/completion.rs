@@ -23,7 +23,8 @@ pub(super) fn complete(commands: &Command, line: &str) -> (usize, Completion) {
             None => arguments += 1,
         }
     }
-    let takes_key = command.get_positionals().next().is_some_and(|first| first.get_id() == "key");
+    let takes_key =
+        command.get_positionals().next().is_some_and(|first| matches!(first.get_id().as_str(), "key" | "prefix"));
     let mut words: Vec<String> = if word.starts_with('-') {
         command.get_arguments().filter_map(|flag| flag.get_long()).map(|name| format!("--{name}")).collect()
     } else if takes_key && arguments == 0 {
@@ -60,7 +61,8 @@ mod tests {
     fn commands_flags_and_keys_are_completed() {
         let getr = Command::new("getr").arg(Arg::new("key")).arg(Arg::new("t").long("timeout"));
         let node = Command::new("node").subcommands([Command::new("drain"), Command::new("cordon")]);
-        let commands = Command::new("dhtctl").subcommands([getr, node, Command::new("get")]);
+        let list = Command::new("list").arg(Arg::new("prefix"));
+        let commands = Command::new("dhtctl").subcommands([getr, list, node, Command::new("get")]);
         let words_of = |line: &str| match complete(&commands, line) {
             (start, Completion::Words(words)) => (start, words.join(" ")),
             other => panic!("{other:?}"),
@@ -70,6 +72,7 @@ mod tests {
         assert_eq!(words_of("getr k --t"), (7, "--timeout".to_owned()));
         assert_eq!(complete(&commands, "getr us"), (5, Completion::Keys("us".into())));
         assert_eq!(complete(&commands, "getr \"a b"), (5, Completion::Keys("a b".into())));
+        assert_eq!(complete(&commands, "list us"), (5, Completion::Keys("us".into())));
         assert_eq!(words_of("getr user x"), (10, String::new()));
     }
 }

@@ -56,6 +56,8 @@ fn close_and_use(playground: &Playground) -> Result<()> {
         ("getr secret/x", DENIED),
         ("setr secret/x new", DENIED),
         ("scan", DENIED),
+        ("list app/", 0),
+        ("list a --after app/ --before app0", DENIED),
         ("watch --prefix s", DENIED),
         ("lock jobs -- true", DENIED),
         ("node cordon n1", DENIED),

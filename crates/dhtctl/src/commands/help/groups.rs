@@ -6,7 +6,7 @@ use clap::Command;
 pub(crate) const ALL: [(&str, &str); 10] = [
     ("First steps", "playground setr getr delr scan status"),
     ("Tenants, backups and undo", "namespace etcd backup restore"),
-    ("Keys", "ls count ttl incr txn batch watch"),
+    ("Keys", "ls list count ttl incr txn batch watch"),
     ("Moving data", "import export"),
     ("Locks and leases", "lock elect observe lock_get lock_release locks lease"),
     ("Inspecting the cluster", "doctor top verify nodes leaders partitions ring route query_servers"),

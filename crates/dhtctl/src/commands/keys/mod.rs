@@ -1,7 +1,9 @@
 //! Commands that read and write keys.
 
 pub(crate) mod batch;
+mod cursor_file;
 pub(crate) mod incr;
+pub(crate) mod list;
 pub(crate) mod prefixes;
 pub(crate) mod range;
 pub(crate) mod scan;

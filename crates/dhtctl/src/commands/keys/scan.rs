@@ -15,8 +15,8 @@ use std::os::unix::ffi::OsStringExt;
 #[command(
     after_help = "Prints one line per key: the key, a tab and the value. With --output json, each line is an object. With \
                   --output raw, keys and values are printed as they are, even if they contain line breaks.\n\n\
-                  The result includes every key that was written before the scan began. Changes made during the scan may \
-                  be included or not."
+                  A scan is no snapshot. It includes every key that was written before it began, but changes made during \
+                  the scan may be included or not. dhtctl list shows the keys at one instant."
 )]
 pub(crate) struct ScanFlags {
     /// List only keys that begin with this.
@@ -68,7 +68,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ScanFlags) -> Result<Exit,
     }
 }
 
-fn line(format: Format, item: &ScanItem, keys_only: bool) -> Vec<u8> {
+pub(super) fn line(format: Format, item: &ScanItem, keys_only: bool) -> Vec<u8> {
     match format {
         Format::Json => {
             let mut object = json!({ "key": output::json_bytes(&item.key), "version": item.version.0 });

@@ -1,5 +1,6 @@
 //! `watch`: prints changes of a key, of all keys with a prefix, or of the view, as they happen.
 
+use super::cursor_file;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, Lines};
@@ -7,13 +8,12 @@ use bytes::Bytes;
 use clap::Args;
 use client::{Client, Cursor, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
 use daemon::{Exit, Failure};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::ErrorKind;
 use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
-use types::{PartitionId, Seq, View};
+use std::path::PathBuf;
+use types::{Seq, View};
 
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -40,7 +40,7 @@ pub(crate) struct WatchFlags {
     /// Begin with the current values, followed by every change.
     #[arg(long)]
     with_current: bool,
-    /// Save the position in this file at the end, and continue from it the next time.
+    /// Save the position in this file at the end, and continue from it the next time. `dhtctl list` writes such a file too.
     #[arg(long, value_name = "FILE")]
     cursor: Option<PathBuf>,
     /// Stop after this many lines.
@@ -60,7 +60,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: WatchFlags) -> Result<Exit
         (Some(key), _) => WatchTarget::Key(bytes(key)),
         (None, prefix) => WatchTarget::Prefix(prefix.map(bytes).unwrap_or_default()),
     };
-    let saved = flags.cursor.as_deref().map(read_cursor).transpose()?.flatten();
+    let saved = flags.cursor.as_deref().map(cursor_file::read).transpose()?.flatten();
     let from = match (&what, flags.from, saved) {
         (_, _, Some(cursor)) => WatchFrom::After(cursor),
         (WatchTarget::Key(key), Some(version), None) => {
@@ -79,7 +79,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: WatchFlags) -> Result<Exit
         _ = &mut stop => Ok(Exit::Done),
     };
     if let Some(path) = &flags.cursor {
-        write_cursor(path, watch.cursor())?;
+        cursor_file::write(path, watch.cursor())?;
     }
     ended
 }
@@ -174,33 +174,6 @@ fn view_line(format: Format, before: Option<&View>, view: &View) -> String {
     }
 }
 
-/// Reads a cursor: a JSON object with a position for each partition. Returns `None` if the file does not exist.
-fn read_cursor(path: &Path) -> Result<Option<Cursor>, Failure> {
-    const BYTES_MAX: usize = 4 << 20;
-    let text = match daemon::input::read_text(path, BYTES_MAX) {
-        Ok(text) => text,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => {
-            return Err(Failure::usage(format!("can't read {}: {error}; check --cursor", path.display())));
-        }
-    };
-    let positions: BTreeMap<u32, u64> = serde_json::from_str(&text).map_err(|error| {
-        Failure::usage(format!("{} is not a cursor file: {error}; delete it to start over", path.display()))
-    })?;
-    let positions = positions.into_iter().map(|(partition, seq)| (PartitionId(partition), Seq(seq)));
-    Ok(Some(Cursor { positions: positions.collect() }))
-}
-
-/// Replaces the file in one step, so that it is never incomplete.
-fn write_cursor(path: &Path, cursor: &Cursor) -> Result<(), Failure> {
-    let positions: BTreeMap<String, Value> =
-        cursor.positions.iter().map(|(partition, seq)| (partition.0.to_string(), seq.0.into())).collect();
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    let written = std::fs::write(&new, json!(positions).to_string()).and_then(|()| std::fs::rename(&new, path));
-    written.map_err(|error| Failure::unavailable(format!("can't write {}: {error}", path.display())))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -226,17 +199,5 @@ mod tests {
         assert_eq!(text(Format::Json, &set).unwrap(), r#"{"event":"set","key":"k","value":"v","version":7}"#);
         assert_eq!(text(Format::Json, &deleted).unwrap(), r#"{"event":"deleted","key":"k","version":8}"#);
         assert_eq!(text(Format::Table, &WatchEvent::Watching), None);
-    }
-
-    #[test]
-    fn a_cursor_is_read_as_it_was_written() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("cursor");
-        assert_eq!(read_cursor(&path).unwrap(), None);
-        let cursor = Cursor { positions: BTreeMap::from([(PartitionId(3), Seq(7)), (PartitionId(200), Seq(0))]) };
-        write_cursor(&path, &cursor).unwrap();
-        assert_eq!(read_cursor(&path).unwrap(), Some(cursor));
-        std::fs::write(&path, "[").unwrap();
-        assert!(read_cursor(&path).is_err());
     }
 }
