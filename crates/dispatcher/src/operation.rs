@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use types::limits::{RANGE_ANSWER_BYTES, TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
 use types::{
-    Excerpt, Mutation, OnFailure, PageQuery, PartitionId, RangePurpose, RecordKind, RequestId, Stamp, Transaction,
-    TransactionOperation, namespaces,
+    Excerpt, Mutation, OnFailure, PageQuery, PartitionId, RangePurpose, RangeQuery, RecordKind, RequestId, Seq, Stamp,
+    Transaction, TransactionOperation, namespaces,
 };
+use wire::ranges::RangeRead;
 use wire::requests::{ClientOperation, ExpiredKeys, LogOutcome};
 
 /// A [`ClientOperation`] before the dispatcher has checked its limits and given it an ID.
@@ -25,6 +26,8 @@ pub enum Operation {
         keys_max: usize,
         bytes_max: usize,
     },
+    /// Reads a page of each of these partitions that has the same primary as the first one.
+    ReadRange(Box<RangeQuery>, Vec<PartitionId>),
 }
 
 impl Operation {
@@ -52,6 +55,10 @@ impl Operation {
                 let (names_only, with_lifetimes) = (true, false);
                 let query = PageQuery { kind, prefix, after, records_max, bytes_max, names_only, with_lifetimes };
                 ClientOperation::Scan(partition, query, ExpiredKeys::Delete)
+            }
+            Operation::ReadRange(query, partitions) => {
+                let partitions = partitions.into_iter().map(|partition| (partition, Seq(0))).collect();
+                ClientOperation::ReadRange(Box::new(RangeRead { query: *query, partitions }))
             }
         }
     }

@@ -21,7 +21,7 @@ use types::access::Action;
 use types::{ErrorCode, Seq};
 
 /// A takeover is much shorter than either.
-const PATIENCE: Patience = Patience { retries: Duration::from_secs(5), answer: Duration::from_secs(10) };
+pub(super) const PATIENCE: Patience = Patience { retries: Duration::from_secs(5), answer: Duration::from_secs(10) };
 
 /// Lists of keys made at the same time. More requests wait for a permit.
 const LISTINGS_MAX: usize = 4;
@@ -34,6 +34,8 @@ pub(super) struct Gateway {
     pub(super) dispatcher: Arc<Dispatcher>,
     /// Lists of keys take much memory while they are made.
     pub(super) listings: Semaphore,
+    /// The same for lists of one instant. They may wait long for their keys to rest, so they have permits of their own.
+    pub(super) snapshots: Semaphore,
     /// Each waits until all data has moved.
     pub(super) view_changes: Arc<Semaphore>,
 }
@@ -43,6 +45,7 @@ impl Gateway {
         Gateway {
             dispatcher,
             listings: Semaphore::new(LISTINGS_MAX),
+            snapshots: Semaphore::new(LISTINGS_MAX),
             view_changes: Arc::new(Semaphore::new(VIEW_CHANGES_MAX)),
         }
     }

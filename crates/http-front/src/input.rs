@@ -91,6 +91,18 @@ pub(super) struct Wanted {
     pub(super) cursor: String,
 }
 
+/// Which keys to list at one instant. An empty bound is none.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Listed {
+    pub(super) prefix: String,
+    pub(super) after: String,
+    pub(super) before: String,
+    pub(super) limit: Option<usize>,
+    pub(super) descending: bool,
+    pub(super) keys_only: bool,
+}
+
 /// # Errors
 /// One line that says what is wrong with the body, and what it should look like.
 pub(super) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8], example: &str) -> Result<T, String> {

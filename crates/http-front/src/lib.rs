@@ -6,6 +6,7 @@
 //! | `GET /kvs/keys/{key}` | reads it |
 //! | `DELETE /kvs/keys/{key}` | deletes it; [`input::DeleteBody`], [`conditions`] |
 //! | `GET /kvs/keys?prefix=&limit=&cursor=` | lists keys; [`key_listing`] |
+//! | `GET /kvs/list?prefix=` | lists keys and values at one instant; [`lists`] |
 //! | `GET /kvs/count?prefix=`, `DELETE /kvs/keys?prefix=` | counts or deletes keys; [`prefixes`] |
 //! | `GET`, `PUT`, `DELETE /kvs/ttl/{key}` | shows, sets or removes a TTL; [`ttls`] |
 //! | `POST /kvs/transactions` | changes several keys together; [`transactions`] |
@@ -28,6 +29,7 @@ mod gateway;
 mod input;
 mod key_listing;
 mod keys;
+mod lists;
 mod memory;
 mod prefixes;
 mod principals;
@@ -63,6 +65,7 @@ pub fn router(dispatcher: Arc<Dispatcher>, gate: Gate) -> Router {
         .route("/openapi.json", get(move || async move { description }))
         .layer(from_fn(gateway::refuse_query))
         .route("/kvs/keys", get(key_listing::list).delete(prefixes::delete))
+        .route("/kvs/list", get(lists::list))
         .route("/kvs/count", get(prefixes::count))
         .route("/kvs/watch", get(watch::watch).layer(axum::Extension(watches)))
         .layer(from_fn(gateway::refuse_body_of_get))

@@ -7,7 +7,8 @@
 //! exists throughout the scan has the same hash throughout, and is returned exactly once, whatever else is written.
 //!
 //! Partitions are stored in the order of their keys, so each page reads the names of the whole partition. Pages are therefore
-//! larger than clients ask for, and one page has all keys of most partitions.
+//! larger than clients ask for, and one page has all keys of most partitions. A pattern that begins with a hash tag
+//! needs only the tag's partition.
 
 use crate::arguments::{Arguments, Refusal, SYNTAX};
 use crate::commands::AllKeys;
@@ -16,16 +17,14 @@ use crate::glob;
 use crate::plan::{edit, read_header, type_of};
 use crate::reply::{ErrorKind, Reply};
 use bytes::Bytes;
-use dispatcher::{Answer, Database, Operation};
+use dispatcher::Database;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
-use types::limits::{PAGE_RECORDS_MAX, SMALL_TRANSACTION_KEYS_MAX};
+use types::limits::SMALL_TRANSACTION_KEYS_MAX;
 use types::{Edit, PartitionCount, PartitionId, Position};
 
 /// Partitions read at the same time.
 const PARTITIONS_AT_ONCE: u32 = 32;
-/// Bytes of the keys that a partition returns at a time, about.
-const PAGE_BYTES_MAX: usize = 128 << 10;
 /// Fewer keys are not worth a page.
 const PAGE_KEYS_MIN: usize = 512;
 /// Most keys on a page.
@@ -58,52 +57,47 @@ fn place(key: &[u8], count: PartitionCount) -> u64 {
     (within as u64).max(1)
 }
 
-/// Passes a partition's keys to `take`, page by page.
-async fn each_key(gateway: &Gateway, partition: u32, prefix: &[u8], mut take: impl FnMut(Bytes)) -> Result<(), Reply> {
-    let mut after = Bytes::new();
-    loop {
-        let (partition, prefix) = (PartitionId(partition), Bytes::copy_from_slice(prefix));
-        let list = Operation::List { partition, prefix, after, keys_max: PAGE_RECORDS_MAX, bytes_max: PAGE_BYTES_MAX };
-        let (Answer::Page(page), _memory) = gateway.call(list).await? else {
-            return Err(Reply::error("ERR a node gave an answer of another kind; this is a bug"));
-        };
-        page.items.into_iter().for_each(|item| take(item.name));
-        let Some(resume) = page.resume else { return Ok(()) };
-        after = resume;
-    }
+/// The name that a key has in this database, if it belongs to it.
+fn name_in(database: Database, key: &Bytes) -> Option<Bytes> {
+    let (found_in, name) = Database::split(key);
+    (found_in == database).then(|| key.slice_ref(name))
 }
 
-/// As [`each_key`], with the names that the keys of one database have there.
+/// What the stored keys begin with whose names fit the pattern.
+fn stored_prefix(database: Database, pattern: &[u8]) -> Bytes {
+    database.key(Bytes::copy_from_slice(glob::prefix(pattern)))
+}
+
+/// Passes the names in one partition and database that fit the pattern to `take`.
 async fn each_name(
     gateway: &Gateway,
     partition: u32,
     database: Database,
-    prefix: &[u8],
+    pattern: &[u8],
     mut take: impl FnMut(Bytes),
 ) -> Result<(), Reply> {
-    each_key(gateway, partition, &database.key(Bytes::copy_from_slice(prefix)), |key| {
-        let (found_in, name) = Database::split(&key);
-        if found_in == database {
-            take(key.slice_ref(name));
-        }
-    })
-    .await
+    let mut search = gateway.search(stored_prefix(database, pattern), [PartitionId(partition)]);
+    while let Some(found) = gateway.next_keys(&mut search).await? {
+        let names = found.iter().flatten().filter_map(|key| name_in(database, key));
+        names.filter(|name| glob::fits(pattern, name)).for_each(&mut take);
+    }
+    Ok(())
 }
 
 /// The options of `SCAN`.
 struct Wanted {
     database: Database,
-    pattern: Option<Bytes>,
+    pattern: Bytes,
     count: usize,
     /// The name of a type, in any case.
     kind: Option<Bytes>,
 }
 
 fn wanted(arguments: &mut Arguments) -> Result<Wanted, Refusal> {
-    let mut wanted = Wanted { database: arguments.database, pattern: None, count: PAGE_KEYS_MIN, kind: None };
+    let mut wanted = Wanted { database: arguments.database, pattern: "*".into(), count: PAGE_KEYS_MIN, kind: None };
     while let Some(option) = arguments.option() {
         match option.as_str() {
-            "MATCH" => wanted.pattern = Some(arguments.pattern()?),
+            "MATCH" => wanted.pattern = arguments.pattern()?,
             "COUNT" => match usize::try_from(arguments.integer()?) {
                 Ok(count) if count > 0 => wanted.count = count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX),
                 _ => return Err(SYNTAX.into()),
@@ -124,10 +118,19 @@ async fn scan(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Repl
     if partition >= partitions.get() {
         return Err(Reply::error("ERR invalid cursor; begin the scan again with 0"));
     }
+    let prefix = stored_prefix(wanted.database, &wanted.pattern);
+    let mut beyond = partitions.get();
+    if partitions.tag_of_prefix(&prefix).is_some() {
+        let PartitionId(only) = partitions.partition_of(&prefix);
+        if partition < only {
+            (partition, after) = (only, 0);
+        }
+        beyond = only + 1;
+    }
     let mut keys: Vec<Bytes> = Vec::new();
     let mut at_once = 1;
-    while partition < partitions.get() {
-        let end = partitions.get().min(partition + at_once);
+    while partition < beyond {
+        let end = beyond.min(partition + at_once);
         let pages = (partition..end).map(|number| {
             let after = if number == partition { after } else { 0 };
             first_by_place(gateway, partitions, number, after, &wanted)
@@ -139,7 +142,7 @@ async fn scan(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Repl
                 return Ok(scanned(u64::from(partition) << PLACE_BITS | after, keys));
             }
             (partition, after) = (partition + 1, 0);
-            if keys.len() >= wanted.count && partition < partitions.get() {
+            if keys.len() >= wanted.count && partition < beyond {
                 return Ok(scanned(u64::from(partition) << PLACE_BITS, keys));
             }
         }
@@ -166,12 +169,11 @@ async fn first_by_place(
     after: u64,
     wanted: &Wanted,
 ) -> Result<Page, Reply> {
-    let pattern = wanted.pattern.as_deref().unwrap_or(b"*");
     let mut first: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
     let (mut count, mut resume) = (0, None);
-    each_name(gateway, partition, wanted.database, glob::prefix(pattern), |key| {
+    each_name(gateway, partition, wanted.database, &wanted.pattern, |key| {
         let place = place(&key, partitions);
-        if place <= after || resume.is_some_and(|resume| place > resume) || !glob::fits(pattern, &key) {
+        if place <= after || resume.is_some_and(|resume| place > resume) {
             return;
         }
         // A copy, because a key would keep the whole message that it arrived in.
@@ -211,28 +213,25 @@ async fn of_type(gateway: &Gateway, database: Database, keys: &[Bytes], kind: &[
 /// `KEYS pattern`
 async fn matching(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Reply> {
     let (database, pattern) = (arguments.database, arguments.pattern()?);
-    let parts = (0..gateway.partition_count()?.get()).map(|partition| {
-        let pattern = &pattern;
-        async move {
-            let (mut keys, mut bytes) = (Vec::new(), 0);
-            each_name(gateway, partition, database, glob::prefix(pattern), |key| {
-                if bytes <= ANSWER_BYTES_MAX && glob::fits(pattern, &key) {
-                    bytes += key.len() + size_of::<Reply>();
-                    keys.push(Reply::Bytes(Bytes::copy_from_slice(&key)));
-                }
-            })
-            .await?;
-            Ok::<_, Reply>((keys, bytes))
-        }
-    });
-    let mut parts = stream::iter(parts).buffer_unordered(PARTITIONS_AT_ONCE as usize);
+    let prefix = stored_prefix(database, &pattern);
+    let partitions = gateway.partition_count()?.partitions_of_prefix(&prefix);
+    let mut search = gateway.search(prefix, partitions);
     let (mut keys, mut bytes) = (Vec::new(), 0);
-    while let Some((more, more_bytes)) = parts.try_next().await? {
-        bytes += more_bytes;
-        if bytes > ANSWER_BYTES_MAX {
-            return Err(Reply::error("ERR too many keys for one answer; use SCAN"));
+    while let Some(found) = gateway.next_keys(&mut search).await? {
+        for of_partition in found {
+            let names = of_partition.iter().filter_map(|key| name_in(database, key));
+            for name in names.filter(|name| glob::fits(&pattern, name)) {
+                bytes += name.len() + size_of::<Reply>();
+                keys.push(Reply::Bytes(Bytes::copy_from_slice(&name)));
+            }
+            if bytes > ANSWER_BYTES_MAX {
+                return Err(Reply::error("ERR too many keys for one answer; use SCAN"));
+            }
+            // A pattern can be slow, and this thread also serves partitions.
+            if !of_partition.is_empty() {
+                tokio::task::yield_now().await;
+            }
         }
-        keys.extend(more);
     }
     Ok(Reply::List(keys))
 }
@@ -252,7 +251,7 @@ async fn random(gateway: &Gateway, database: Database) -> Result<Reply, Reply> {
     for step in 0..partitions.get() {
         let partition = first.wrapping_add(step) % partitions.get();
         let mut nearest: Option<(u64, Bytes)> = None;
-        each_name(gateway, partition, database, b"", |key| {
+        each_name(gateway, partition, database, b"*", |key| {
             let distance = place(&key, partitions).wrapping_sub(begin);
             if nearest.as_ref().is_none_or(|(nearest, _)| distance < *nearest) {
                 nearest = Some((distance, Bytes::copy_from_slice(&key)));
@@ -271,17 +270,22 @@ async fn delete(gateway: &Gateway, database: Option<Database>) -> Result<Reply, 
     if !gateway.settings.may_delete_all {
         return Err(Reply::error("NOPERM deleting all keys is switched off; start the nodes with --redis-flushall"));
     }
-    let prefix = &database.unwrap_or_default().key(Bytes::new());
-    let parts = gateway.partition_count()?.ids().map(|PartitionId(partition)| async move {
-        let mut keys = Vec::new();
-        each_key(gateway, partition, prefix, |key| keys.push(Bytes::copy_from_slice(&key))).await?;
+    let mut search = gateway.search(database.unwrap_or_default().key(Bytes::new()), gateway.partition_count()?.ids());
+    let delete_in_partition = |mut keys: Vec<Bytes>| async move {
         keys.retain(|key| database.is_none_or(|database| Database::split(key).0 == database));
         for keys in keys.chunks(SMALL_TRANSACTION_KEYS_MAX) {
-            gateway.change(keys.iter().map(|key| edit(key.clone(), Edit::Delete)).collect()).await?;
+            gateway.change(keys.iter().map(|key| edit(Bytes::copy_from_slice(key), Edit::Delete)).collect()).await?;
         }
         Ok::<_, Reply>(())
-    });
-    match stream::iter(parts).buffer_unordered(PARTITIONS_AT_ONCE as usize).try_collect().await {
+    };
+    let delete_all = async {
+        while let Some(found) = gateway.next_keys(&mut search).await? {
+            let deletions = stream::iter(found).map(delete_in_partition);
+            deletions.buffer_unordered(PARTITIONS_AT_ONCE as usize).try_collect::<()>().await?;
+        }
+        Ok(())
+    };
+    match delete_all.await {
         // P29 (honest outcomes).
         Err(Reply::Error(why)) if ErrorKind::of(&why) == ErrorKind::Unavailable => {
             Err(Reply::error(format!("UNKNOWN some keys may be deleted; for the others: {why}")))

@@ -9,16 +9,17 @@
 //! again, with the writes that have succeeded.
 
 use crate::reply::Reply;
+use bytes::Bytes;
 use daemon::gate::Principal;
 use dispatcher::memory::Held;
-use dispatcher::{Answered, Backoff, Dispatcher, KeyCount, Operation, Patience, Status};
+use dispatcher::{Answered, Backoff, Dispatcher, KeyCount, KeySearch, Operation, Patience, Status};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::access::Action;
 use types::limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_KEYS_MAX};
-use types::{ErrorCode, PartitionCount};
+use types::{ErrorCode, PartitionCount, PartitionId};
 
 /// A single command is answered within this time. The shortest timeout of a library is 2 seconds.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_millis(1_500);
@@ -137,19 +138,38 @@ impl Gateway {
     /// The reply that says why there is no answer.
     pub(crate) async fn call(&self, operation: Operation) -> Result<(dispatcher::Answer, Held), Reply> {
         let is_large = matches!(&operation, Operation::Transact(transaction, _) if !transaction.is_small());
+        let Answered { result, memory, .. } =
+            self.dispatcher.call(&self.principal, operation, self.patience(is_large)).await;
+        result.map(|answer| (answer, memory)).map_err(|failed| self.reply_to(failed))
+    }
+
+    /// Begins to search these partitions for the keys with a prefix.
+    pub(crate) fn search(&self, prefix: Bytes, partitions: impl IntoIterator<Item = PartitionId>) -> KeySearch<'_> {
+        KeySearch::new(&self.dispatcher, &self.principal, prefix, partitions)
+    }
+
+    /// As [`KeySearch::next_round`].
+    ///
+    /// # Errors
+    /// As [`Gateway::call`].
+    pub(crate) async fn next_keys(&self, search: &mut KeySearch<'_>) -> Result<Option<Vec<Vec<Bytes>>>, Reply> {
+        search.next_round(self.patience(false)).await.map_err(|failed| self.reply_to(failed))
+    }
+
+    fn patience(&self, is_large: bool) -> Patience {
         let time = match self.deadline {
             Some(deadline) => deadline - Instant::now(),
             None if is_large || self.is_pipelining.load(Ordering::Relaxed) => BULK_ANSWER_MAX,
             None => ANSWER_MAX,
         };
         let for_slow_disks = (self.dispatcher.node.write_time() * WRITES_PER_ANSWER).min(BULK_ANSWER_MAX);
-        let patience = Patience { retries: time, answer: time.max(for_slow_disks) };
-        let Answered { result, memory, .. } = self.dispatcher.call(&self.principal, operation, patience).await;
-        result.map(|answer| (answer, memory)).map_err(|dispatcher::Failure { code, message, .. }| {
-            let mut principal = self.principal.clone();
-            let is_anonymous = code == ErrorCode::Refused && !principal.is_unlimited() && principal.is_unknown();
-            if is_anonymous { Reply::error(format!("NOAUTH {message}")) } else { failure(code, &message) }
-        })
+        Patience { retries: time, answer: time.max(for_slow_disks) }
+    }
+
+    fn reply_to(&self, dispatcher::Failure { code, message, .. }: dispatcher::Failure) -> Reply {
+        let mut principal = self.principal.clone();
+        let is_anonymous = code == ErrorCode::Refused && !principal.is_unlimited() && principal.is_unknown();
+        if is_anonymous { Reply::error(format!("NOAUTH {message}")) } else { failure(code, &message) }
     }
 }
 

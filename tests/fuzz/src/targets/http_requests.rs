@@ -20,7 +20,7 @@ mod input;
 
 use browser_guard::HostNames;
 use event_id::Watched;
-use input::{DeleteBody, PutBody, ViewChangeBody, Wanted, cursor_of, key_of, parse};
+use input::{DeleteBody, Listed, PutBody, ViewChangeBody, Wanted, cursor_of, key_of, parse};
 use types::{ClusterId, PartitionId};
 
 pub(super) const TARGET: Target = Target { name: "http_requests", seeds, check };
@@ -34,6 +34,7 @@ fn seeds() -> Vec<Vec<u8>> {
         "\"7\"",
         "00000000-0-1f.3.0.7",
         "prefix=user%2F&limit=4096&cursor=6b6579",
+        "prefix=a&after=a1&before=a9&limit=10&descending=true&keys_only=true",
         "6b6579",
         "localhost:13800",
         "[::1]:80",
@@ -69,5 +70,8 @@ fn check(input: &[u8]) {
         && let Ok(Query(Wanted { prefix, cursor, .. })) = Query::try_from_uri(&uri)
     {
         let _key = (prefix.len(), key_of(&cursor));
+    }
+    if let Ok(uri) = Uri::builder().path_and_query(format!("/kvs/list?{text}")).build() {
+        let _listed = Query::<Listed>::try_from_uri(&uri);
     }
 }
