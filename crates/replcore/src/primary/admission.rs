@@ -59,7 +59,7 @@ impl Primary {
         // P31 (expired keys).
         Ok(match self.delete_expired(local, state, keys.map(|(key, _)| key))? {
             None => Admission::Admitted { new_fence, fence_seen },
-            Some(Obstacle::Locked(conflict)) => Admission::Locked(conflict),
+            Some(Obstacle::Locked(_, conflict)) => Admission::Locked(conflict),
             Some(Obstacle::TimeInDoubt) => Admission::Refused(ErrorCode::Unavailable),
         })
     }

@@ -38,8 +38,8 @@ impl Ttl {
 
 /// Why a write can't go on.
 pub(super) enum Obstacle {
-    /// A transaction has locked a key that must be deleted first.
-    Locked(Conflict),
+    /// A transaction has locked this key, or a range with it. The key must be deleted first.
+    Locked(Bytes, Conflict),
     TimeInDoubt,
 }
 
@@ -58,7 +58,7 @@ impl Primary {
                 Ttl::Running => {}
                 Ttl::InDoubt => obstacle = Some(Obstacle::TimeInDoubt),
                 Ttl::Over => match self.transactions.locks.conflict([(key, true)]) {
-                    Some(conflict) => obstacle = obstacle.or(Some(Obstacle::Locked(conflict))),
+                    Some(conflict) => obstacle = obstacle.or(Some(Obstacle::Locked(key.clone(), conflict))),
                     None => expired.push((key.clone(), version)),
                 },
             }
@@ -126,8 +126,8 @@ impl Primary {
         state: &dyn State,
         keys: Vec<&Bytes>,
     ) -> Result<(), StateDamaged> {
-        if let Some(Obstacle::Locked(Conflict { key, .. })) = self.delete_expired(local, state, keys)? {
-            self.transactions.wait_to_expire(key);
+        if let Some(Obstacle::Locked(key, conflict)) = self.delete_expired(local, state, keys)? {
+            self.transactions.wait_to_expire(key, conflict.key);
         }
         Ok(())
     }

@@ -221,10 +221,11 @@ impl Transactions {
         waiting.chain(self.prepared.iter().filter_map(|(id, it)| Some((*id, it.age?, it.unanswered.as_deref()?))))
     }
 
-    /// Has the key deleted once it is unlocked, if its TTL is still over then.
-    pub(crate) fn wait_to_expire(&mut self, key: Bytes) {
-        if !self.waiters.get(&key).into_iter().flatten().any(|waiter| matches!(waiter, LockWaiter::Expire(_))) {
-            self.wait_for(key.clone(), LockWaiter::Expire(key));
+    /// Has the key deleted once `lock` is released, if its TTL is still over then. `lock` is the key, or the prefix of a range.
+    pub(crate) fn wait_to_expire(&mut self, key: Bytes, lock: Bytes) {
+        let is_for_key = |waiter: &LockWaiter| matches!(waiter, LockWaiter::Expire(other) if *other == key);
+        if !self.waiters.get(&lock).into_iter().flatten().any(is_for_key) {
+            self.wait_for(lock, LockWaiter::Expire(key));
         }
     }
 

@@ -8,9 +8,9 @@ use replcore::{Event, Proposal, RequestDigest, TransactionProposal};
 use std::str::FromStr;
 use std::sync::Arc;
 use types::{
-    Condition, Configuration, Edit, EndedGrants, Epoch, Excerpt, Fence, FencingToken, Lifetime, Mutation, MutationKind,
-    NodeId, OnFailure, OnlyIf, PageQuery, PartitionId, RecordKind, RequestId, Seq, Stamp, Term, Transaction,
-    TransactionOperation, TransactionPart,
+    Condition, Configuration, Edit, EndedGrants, Epoch, Excerpt, Fence, FencingToken, KeyRange, Lifetime, ListedRange,
+    Mutation, MutationKind, NodeId, OnFailure, OnlyIf, PageQuery, PartitionId, RangePurpose, RangeQuery, RecordKind,
+    RequestId, Seq, Stamp, Term, Transaction, TransactionOperation, TransactionPart,
 };
 
 /// The commands of a script. Nodes are numbers. A link is `FROM-TO`; a single node stands for all its links.
@@ -95,9 +95,12 @@ pub(crate) enum Command {
     },
     /// `txn 1 a/1 b/2 c@ d- id=1 if="a/1 b/absent" else="a/3" fence=lock-7`: puts a and b, reads c, and deletes d if
     /// the conditions hold. A key's first letter tells its partition: a is 0, b is 1. The home is the partition of the
-    /// first key. With `cancels=true`, it is all or nothing. With `logs=true`, it is a retry after a lost answer.
+    /// first key. With `cancels=true`, it is all or nothing. With `logs=true`, it is a retry after a lost answer. With
+    /// `range=ar@7`, it depends on the keys with the prefix ar, as they were at seq 7.
     Txn {
         node: u64,
+        #[arg(key)]
+        range: Option<Listed>,
         #[arg(key)]
         cancels: Option<bool>,
         #[arg(key)]
@@ -133,6 +136,22 @@ pub(crate) enum Command {
         #[arg(key)]
         max: Option<usize>,
     },
+    /// `list 1 prefix=a after=ab before=ax max=2 descending=true`: reads a page of a list.
+    List {
+        node: u64,
+        #[arg(key, optional)]
+        prefix: String,
+        #[arg(key, optional)]
+        after: String,
+        #[arg(key)]
+        before: Option<String>,
+        #[arg(key)]
+        max: Option<usize>,
+        #[arg(key, optional)]
+        descending: bool,
+    },
+    /// `check 1 ar@7`: asks whether a key with the prefix ar has changed after seq 7.
+    Check { node: u64, range: Listed },
     /// `watch 1 7`: shows what a watcher gets from node 1 that has seen everything up to seq 7.
     Watch { node: u64, after: u64 },
     /// `time_out 1 3`: the client of request #3 waits no longer.
@@ -212,6 +231,8 @@ pub(crate) enum Command {
         #[arg(key)]
         accepted: u64,
     },
+    /// `clock 1 30`: at node 1, it is 30 ms after 2020 began.
+    Clock { node: u64, time_ms: u64 },
     /// `tick 1 4`: four ticks at node 1.
     Tick {
         node: u64,
@@ -257,6 +278,18 @@ impl FromStr for Numbers {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         text.split('-').map(str::parse).collect::<Result<_, _>>().map(Numbers)
+    }
+}
+
+/// `PREFIX@SEQ`.
+pub(crate) struct Listed(ListedRange);
+
+impl FromStr for Listed {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (prefix, at) = text.split_once('@').unwrap_or_default();
+        Ok(Listed(ListedRange::new(KeyRange::of_prefix(prefix.to_owned().into()), Seq(at.parse()?))))
     }
 }
 
@@ -363,7 +396,7 @@ impl goldenscript::Runner for ScriptedCluster {
                 self.mutate(*node, proposal(*id, mutation, None, None), &mut out)?;
             }
             Command::Partition { number, nodes } => return self.partition(*number, &nodes.0),
-            Command::Txn { node, cancels, logs, then, id, conditions, otherwise, stamp, fence: with } => {
+            Command::Txn { node, range, cancels, logs, then, id, conditions, otherwise, stamp, fence: with } => {
                 let otherwise = otherwise.iter().flat_map(|list| list.split(' ')).map(operation);
                 let transaction = Transaction {
                     conditions: conditions.iter().flat_map(|list| list.split(' ')).map(condition).collect(),
@@ -373,7 +406,7 @@ impl goldenscript::Runner for ScriptedCluster {
                 };
                 let on_failure = if *cancels == Some(true) { OnFailure::Cancel } else { OnFailure::Continue };
                 let proposal = TransactionProposal {
-                    ranges: Vec::new(),
+                    ranges: range.iter().map(|range| range.0.clone()).collect(),
                     id: RequestId { client: 1, counter: *id },
                     digest: RequestDigest::of_transaction(&transaction, on_failure),
                     stamp: Stamp(stamp.unwrap_or(100_000)),
@@ -419,8 +452,20 @@ impl goldenscript::Runner for ScriptedCluster {
                     names_only: false,
                     with_lifetimes: false,
                 };
-                self.scan(*node, query, &mut out)?;
+                self.read_range(*node, query.into(), Seq(0), &mut out)?;
             }
+            Command::List { node, prefix, after, before, max, descending } => {
+                let mut range = KeyRange::of_prefix(prefix.clone().into()).after(after.as_bytes());
+                range.end = before.clone().map(Bytes::from);
+                let mut query = RangeQuery::new(range, RangePurpose::List);
+                (query.records_max, query.descending) = (max.unwrap_or(100), *descending);
+                self.read_range(*node, query, Seq(0), &mut out)?;
+            }
+            Command::Check { node, range: Listed(listed) } => {
+                let query = RangeQuery::new(listed.range.clone(), RangePurpose::Check);
+                self.read_range(*node, query, listed.at, &mut out)?;
+            }
+            Command::Clock { node, time_ms } => self.node(*node)?.states.now_ms = YEAR_2020_MS + time_ms,
             Command::ReadState(nodes) => {
                 for node in nodes {
                     self.node(*node)?.read_states();

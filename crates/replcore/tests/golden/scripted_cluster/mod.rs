@@ -13,7 +13,7 @@ use replcore::{
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write;
 use std::sync::Arc;
-use types::{Configuration, Epoch, NodeId, PageQuery, PartitionId, RecordKind, Seq};
+use types::{Configuration, Epoch, NodeId, PartitionId, RangeQuery, RecordKind, Seq};
 
 pub(crate) struct ScriptedCluster {
     settings: Settings,
@@ -298,9 +298,9 @@ impl ScriptedCluster {
         self.step(node, Event::Read { handle, key: key.to_owned().into() }, out)
     }
 
-    fn scan(&mut self, node: u64, query: PageQuery, out: &mut String) -> Result<(), String> {
+    fn read_range(&mut self, node: u64, query: RangeQuery, at: Seq, out: &mut String) -> Result<(), String> {
         let handle = self.handle();
-        self.step(node, Event::ReadPage { handle, query: query.into() }, out)
+        self.step(node, Event::read_range(handle, query, at), out)
     }
 
     fn watch(&mut self, node: u64, after: u64, out: &mut String) -> Result<(), String> {

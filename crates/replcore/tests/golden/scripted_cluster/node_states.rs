@@ -5,11 +5,15 @@ use bytes::Bytes;
 use replcore::{Apply, Effect, Event, RequestHandle, SnapshotId, State, StateDamaged};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use types::{EntryId, Generation, NodeId, RangeQuery, Record, RecordKey, RecordKind};
+use types::{EntryId, Generation, NodeId, RangeQuery, Record, RecordKey, RecordKind, Time};
 
 /// The states of one partition on one node.
 #[derive(Default)]
-pub(super) struct States(BTreeMap<Generation, Memory>);
+pub(super) struct States {
+    generations: BTreeMap<Generation, Memory>,
+    /// The time of day at the node.
+    pub(super) now_ms: u64,
+}
 
 #[derive(Default)]
 struct Memory {
@@ -63,11 +67,15 @@ impl Job {
 
 impl State for States {
     fn get(&self, generation: Generation, key: &RecordKey) -> Result<Option<Record>, StateDamaged> {
-        Ok(self.0.get(&generation).and_then(|memory| memory.records.get(key)).cloned())
+        Ok(self.generations.get(&generation).and_then(|memory| memory.records.get(key)).cloned())
+    }
+
+    fn time(&self) -> Time {
+        Time::exactly(self.now_ms)
     }
 
     fn list(&self, generation: Generation, kind: RecordKind) -> Result<Vec<(Bytes, Record)>, StateDamaged> {
-        let records = self.0.get(&generation).into_iter().flat_map(|memory| &memory.records);
+        let records = self.generations.get(&generation).into_iter().flat_map(|memory| &memory.records);
         let of_kind = records.filter(|(key, _)| key.kind == kind);
         Ok(of_kind.map(|(key, record)| (key.name.clone(), record.clone())).collect())
     }
@@ -75,23 +83,23 @@ impl State for States {
 
 impl States {
     pub(super) fn applied(&self, generation: Generation) -> EntryId {
-        self.0.get(&generation).map(|memory| memory.applied).unwrap_or_default()
+        self.generations.get(&generation).map(|memory| memory.applied).unwrap_or_default()
     }
 
     /// The records of remembered requests, with their names.
     pub(super) fn requests(&self, generation: Generation) -> Vec<(Bytes, Bytes)> {
-        let records = self.0.get(&generation).into_iter().flat_map(|memory| &memory.records);
+        let records = self.generations.get(&generation).into_iter().flat_map(|memory| &memory.records);
         let requests = records.filter(|(key, _)| key.kind == RecordKind::Requests);
         requests.map(|(key, record)| (key.name.clone(), record.value.clone())).collect()
     }
 
     /// Deletes all other generations.
     pub(super) fn retain(&mut self, generation: Generation) {
-        self.0.retain(|kept, _| *kept == generation);
+        self.generations.retain(|kept, _| *kept == generation);
     }
 
     pub(super) fn apply(&mut self, apply: Apply) {
-        let memory = self.0.entry(apply.generation).or_default();
+        let memory = self.generations.entry(apply.generation).or_default();
         for (key, value, seq) in apply.changes {
             match value {
                 Some(value) => drop(memory.records.insert(key, Record { seq, value })),
@@ -109,7 +117,7 @@ impl States {
                 Some(Event::StateRead { to, snapshot, applied: self.applied(generation).seq, records })
             }
             Job::Install { generation, number, records, deleted, start } => {
-                let memory = self.0.entry(generation).or_default();
+                let memory = self.generations.entry(generation).or_default();
                 memory.records.extend(records);
                 memory.records.retain(|key, _| !deleted.contains(key));
                 memory.applied = start.unwrap_or_default();
@@ -117,7 +125,7 @@ impl States {
             }
             Job::Scan { handle, generation, query } => {
                 let applied = self.applied(generation).seq;
-                let records = self.0.get(&generation).into_iter().flat_map(|memory| &memory.records);
+                let records = self.generations.get(&generation).into_iter().flat_map(|memory| &memory.records);
                 let wanted = records.filter(|(key, _)| key.kind == query.kind && query.range.contains(&key.name));
                 let mut wanted: Vec<_> = wanted.map(|(key, record)| (key.name.clone(), record.clone())).collect();
                 wanted.sort_by(|one, other| query.order(&one.0, &other.0));
@@ -127,14 +135,14 @@ impl States {
             }
             Job::HandOver(event) => event,
             Job::Delete { generation } => {
-                self.0.remove(&generation);
+                self.generations.remove(&generation);
                 None
             }
         }
     }
 
     fn page(&self, generation: Generation, after: Option<&RecordKey>, bytes_max: usize) -> Vec<(RecordKey, Record)> {
-        let Some(memory) = self.0.get(&generation) else { return Vec::new() };
+        let Some(memory) = self.generations.get(&generation) else { return Vec::new() };
         let first = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut bytes = 0;
         memory
@@ -156,6 +164,10 @@ impl States {
             let records: Vec<_> = users.map(|(key, record)| display::record(key, record)).collect();
             format!("{generation} applied through {:?} [{}]", memory.applied, records.join(", "))
         };
-        if self.0.is_empty() { "none".into() } else { self.0.iter().map(one).collect::<Vec<_>>().join("; ") }
+        if self.generations.is_empty() {
+            "none".into()
+        } else {
+            self.generations.iter().map(one).collect::<Vec<_>>().join("; ")
+        }
     }
 }
