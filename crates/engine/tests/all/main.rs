@@ -13,6 +13,7 @@ mod crash;
 mod damage;
 mod model;
 mod opening;
+mod selection;
 mod sled_files;
 mod verification;
 mod volumes;
