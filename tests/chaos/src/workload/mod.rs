@@ -13,6 +13,7 @@ mod bank;
 mod contract;
 mod counters;
 mod etcd;
+mod lists;
 mod locks;
 mod redis_commands;
 mod registers;
@@ -49,4 +50,5 @@ pub(crate) const WORKLOADS: &[(&str, &str, MakeWorkload)] = &[
     ("ttls", "write keys with TTLs and read them: none ends early, is served late, or returns", ttls::make),
     ("etcd", "use etcd's API through two fronts that die: keys, watches and leases are right", etcd::make),
     ("backup", "keep a continuous backup with archivers that die: each point is one instant", backups::make),
+    ("lists", "list moving jobs, watch from there, and share a semaphore: each list is one instant", lists::make),
 ];
