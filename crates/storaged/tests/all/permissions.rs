@@ -4,6 +4,7 @@
 use crate::support::cluster::TestCluster;
 use crate::support::leaders::FakeLeaders;
 use crate::support::nodes::{Asker, TestNode, await_audit_line, config};
+use client::{Client, Error, Leaders, Options, WatchEvent, WatchFrom, WatchTarget};
 use std::io::{Read, Write};
 use std::time::Duration;
 use storaged::Config;
@@ -11,7 +12,8 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use types::access::token::TOKEN_BYTES;
 use types::access::{Sender, Token, UserChange};
-use types::{ErrorCode, NodeId};
+use types::{ErrorCode, KeyRange, ListedRange, NodeId, RangePurpose, RangeQuery, Seq};
+use wire::ranges::RangeRead;
 use wire::sender::{signed, to_sender};
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
@@ -137,6 +139,49 @@ async fn no_request_gets_around_a_prefix() {
     assert_eq!(closed.secret().await.as_deref(), Some("secret"));
 }
 
+/// Guards against ranges that tell of keys which the user may not read: their names, their number, or that they have changed. Each
+/// request goes to both nodes, so one of them forwards it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_range_needs_the_right_to_read_its_prefix() {
+    use RangePurpose::{Check, Count, List, Scan};
+    let closed = Closed::start().await;
+    let partition = closed.cluster.leaders.view().partition_of(SECRET.as_bytes());
+    let read = |prefix: &'static str, purpose, records_max| {
+        let mut query = RangeQuery::new(KeyRange::of_prefix(prefix.into()), purpose);
+        query.records_max = records_max;
+        Operation::ReadRange(RangeRead { query, partitions: vec![(partition, Seq(0))] }.into())
+    };
+    let is_not_allowed = |outcome: &Outcome| is_denied(outcome) && format!("{outcome:?}").contains("may not");
+    for node in [1, 2] {
+        let mut ann = closed.ann(node);
+        for purpose in [Scan, List, Count, Check] {
+            let own = ann.insist(read("app/", purpose, 9)).await;
+            assert!(matches!(own, Outcome::RangeParts(_)), "{purpose:?} at node {node}: {own:?}");
+            for prefix in ["", "secret/"] {
+                let outcome = ann.insist(read(prefix, purpose, 9)).await;
+                assert!(is_not_allowed(&outcome), "{purpose:?} of {prefix:?} at node {node}: {outcome:?}");
+                // Every user may ask for a page without records, which tells only the partition's position.
+                let outcome = ann.insist(read(prefix, purpose, 0)).await;
+                if purpose == Check {
+                    assert!(is_not_allowed(&outcome), "at node {node}: {outcome:?}");
+                } else {
+                    assert_eq!(outcome, ann.insist(read("no/such/keys/", purpose, 0)).await, "{purpose:?}");
+                }
+            }
+        }
+        for (prefix, may) in [("app/{x}/", true), ("secret/{x}/", false), ("{x}", false)] {
+            let own = v1::transaction_step::Step::Put(v1::PutStep { key: "app/{x}".into(), value: "new".into() });
+            let transact =
+                v1::Transact { then: vec![step(own)], request: Some(ann.request_id()), ..Default::default() };
+            let ranges = vec![ListedRange::new(KeyRange::of_prefix(prefix.into()), Seq(0)).into()];
+            let with_ranges = v1::TransactWithRanges { transact: Some(transact), ranges };
+            let outcome = ann.insist(Operation::TransactWithRanges(with_ranges)).await;
+            let is_right = if may { !matches!(outcome, Outcome::Error(_)) } else { is_not_allowed(&outcome) };
+            assert!(is_right, "{prefix} at node {node}: {outcome:?}");
+        }
+    }
+}
+
 /// Guards against a client that pretends to pass on a request of somebody else, and against a node that passes on requests of
 /// anonymous clients with its own permissions.
 #[tokio::test(flavor = "multi_thread")]
@@ -188,6 +233,39 @@ async fn a_watch_stays_within_its_prefix() {
     tokio::time::timeout(Duration::from_secs(10), ended).await.expect("the watch goes on without permission");
 }
 
+/// Guards against a watch that outlives its permission because its stream goes on, and against others that end with it.
+#[tokio::test(flavor = "multi_thread")]
+async fn on_a_shared_stream_only_the_denied_watch_ends() {
+    let closed = Closed::start().await;
+    let leaders = &closed.cluster.leaders;
+    leaders.change_user(&user("bob", "watch:app/ watch:logs/", 3));
+    for node in [1, 2] {
+        while watch(&mut closed.as_user(node, 3), "app/").await.is_err() {}
+    }
+    let node = Leaders::new(&[leaders.view().nodes[&NodeId(1)].address.clone()]).unwrap();
+    let bob = Client::connect_through(node.on_behalf_of(Sender::Token(token(3))), Options::default()).await.unwrap();
+    let [mut app, mut logs, mut secret] = ["app/", "logs/", "secret/"]
+        .map(|prefix| bob.watch(WatchTarget::Prefix(prefix.into()), WatchFrom::Now).unwrap());
+    let next = async |watch: &mut client::Watch| timeout(PATIENCE, watch.next()).await.unwrap();
+    let is_refused = |event: &Result<_, Error>| matches!(event, Err(Error::NotDone { code: ErrorCode::Refused, .. }));
+    // A node gets the subscription only after this event.
+    for watch in [&mut app, &mut logs, &mut secret] {
+        assert_eq!(next(watch).await.unwrap(), WatchEvent::Watching);
+    }
+    let event = next(&mut secret).await;
+    assert!(is_refused(&event), "{event:?}");
+
+    closed.as_user(1, 1).put("app/1", "seen").await;
+    assert!(matches!(next(&mut app).await, Ok(WatchEvent::Changed { .. })));
+
+    leaders.change_user(&UserChange::Deny { name: "bob".into(), permissions: "watch:app/".parse().unwrap() });
+    let event = next(&mut app).await;
+    assert!(is_refused(&event), "{event:?}");
+    closed.as_user(1, 1).put("logs/1", "line").await;
+    let event = next(&mut logs).await;
+    assert!(matches!(&event, Ok(WatchEvent::Changed { key, .. }) if key == "logs/1"), "{event:?}");
+}
+
 /// An HTTP request, and the status of its answer.
 async fn http(leaders: &FakeLeaders, node: u64, request: &str, token: Option<Token>) -> u16 {
     let address = leaders.view().nodes[&NodeId(node)].http_address.clone();
@@ -221,6 +299,9 @@ async fn http_has_the_same_permissions() {
             "DELETE /kvs/keys/secret%2Fx",
             "GET /kvs/keys",
             "GET /kvs/keys?prefix=&cursor=6170702f78",
+            "GET /kvs/list",
+            "GET /kvs/list?prefix=a&after=app/&before=app0",
+            "GET /kvs/list?prefix=secret/&limit=0",
             "GET /kvs/watch?prefix=",
             "GET /kvs/watch?key=secret/x",
             transaction,
@@ -232,6 +313,7 @@ async fn http_has_the_same_permissions() {
         }
         assert_eq!(http(leaders, node, "GET /kvs/keys/app%2Fx", Some(token(2))).await, 200);
         assert_eq!(http(leaders, node, "GET /kvs/keys?prefix=app/", Some(token(2))).await, 200);
+        assert_eq!(http(leaders, node, "GET /kvs/list?prefix=app/", Some(token(2))).await, 200);
     }
     assert_eq!(closed.secret().await.as_deref(), Some("secret"));
 }
