@@ -260,7 +260,7 @@ impl Client {
                 }
                 None => {
                     let transaction = Transaction { fence: open.fence.clone(), ..transaction.clone() };
-                    RequestBody::Transact { id, stamp: open.stamp, transaction }
+                    RequestBody::Transact { id, stamp: open.stamp, transaction, ranges: Vec::new() }
                 }
             },
             Action::Get => {

@@ -37,6 +37,12 @@ pub struct Counts {
     pub transactions: u64,
     /// Pages returned to scans.
     pub pages: u64,
+    /// Lists that were answered.
+    pub lists: u64,
+    /// Those of them that needed a second round.
+    pub checked_lists: u64,
+    /// Transactions that depended on a range, and succeeded.
+    pub range_transactions: u64,
     /// Changes sent to watches.
     pub fed: u64,
     /// How often a watch had to start over because the log was trimmed.
@@ -63,6 +69,9 @@ impl Counts {
             wiped: self.wiped + other.wiped,
             transactions: self.transactions + other.transactions,
             pages: self.pages + other.pages,
+            lists: self.lists + other.lists,
+            checked_lists: self.checked_lists + other.checked_lists,
+            range_transactions: self.range_transactions + other.range_transactions,
             fed: self.fed + other.fed,
             compacted: self.compacted + other.compacted,
             expired: self.expired + other.expired,

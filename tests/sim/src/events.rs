@@ -8,8 +8,8 @@ use replcore::{
 };
 use std::sync::Arc;
 use types::{
-    Epoch, Generation, Incarnation, Mutation, NodeId, Operation, PageQuery, PartitionId, Record, RecordKey, RequestId,
-    Seq, Stamp, Term, Transaction, View,
+    Epoch, Generation, Incarnation, ListedRange, Mutation, NodeId, Operation, PageQuery, PartitionId, RangeQuery,
+    Record, RecordKey, RequestId, Seq, Stamp, Term, Transaction, View,
 };
 use viewcore::{Command, Heartbeat, Refusal, Registration};
 
@@ -237,7 +237,7 @@ pub(crate) enum StateJob {
         partition: PartitionId,
         handle: RequestHandle,
         generation: Generation,
-        query: types::RangeQuery,
+        query: RangeQuery,
     },
     Delete {
         partition: PartitionId,
@@ -263,6 +263,8 @@ pub(crate) enum RequestBody {
     VouchedGet(Bytes, Term),
     Page(PageQuery),
     PageToCount(PageQuery),
+    /// A page of a list, or the check whether its range has changed since this position.
+    Range(RangeQuery, Seq),
     Mutate {
         id: RequestId,
         stamp: Stamp,
@@ -272,6 +274,7 @@ pub(crate) enum RequestBody {
         id: RequestId,
         stamp: Stamp,
         transaction: Transaction,
+        ranges: Vec<ListedRange>,
     },
     Collect(Vec<Bytes>),
 }

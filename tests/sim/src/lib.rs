@@ -9,7 +9,8 @@
 //! Where to find what:
 //! - [`world`] runs one seed. `plan` is what the seed decides in advance, and `faults` is what goes wrong.
 //! - `node` is a storage node, with its `disk` and the `network`. `viewleaders` stands for the viewleader group.
-//! - `client` reads and writes, `transaction_client` has its transactions, and `readers` scan and watch.
+//! - `client` reads and writes, `transaction_client` has its transactions, and `readers` scan and watch. A
+//!   `lister` is a reader that lists ranges, and runs transactions that depend on them.
 //! - [`crash_matrix`] crashes a node at every kind of step, by means of [`crash_trap`].
 //! - `availability` is the second kind of run, with the same parts: it judges how long clients wait, and what `status` says.
 //! - [`large_cluster`] is a simulation of its own: it counts what one death costs the others.
@@ -31,6 +32,7 @@ mod events;
 mod faults;
 mod invariants;
 pub mod large_cluster;
+mod lister;
 mod network;
 mod node;
 mod plan;
@@ -56,6 +58,9 @@ pub use world::Report;
 pub fn run(seed: u64, scenario: Option<Scenario>, detail: TraceDetail) -> Report {
     match scenario {
         Some(Scenario::Availability) => availability::run(seed, detail),
-        _ => world::run_trapped(seed, scenario, detail, crash_trap::CrashTrap::default()).0,
+        _ => {
+            let scenario = scenario.or((seed % 8 == 7).then_some(Scenario::Ranges));
+            world::run_trapped(seed, scenario, detail, crash_trap::CrashTrap::default()).0
+        }
     }
 }

@@ -31,6 +31,7 @@ struct Arguments {
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=256))]
     jobs: u64,
     /// Which faults occur: calm, network, crashes, pauses, viewleader, damage or storm. By default each seed chooses.
+    /// `ranges` adds lists, and transactions that depend on them, to any of these.
     /// `availability` is the other kind of run, which judges how long clients wait and what `status` says.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,

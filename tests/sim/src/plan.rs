@@ -27,13 +27,15 @@ pub enum Scenario {
     Damage,
     /// All of the above.
     Storm,
+    /// The faults of any of the above, and clients that list ranges and depend on them in transactions. Every eighth seed has it.
+    Ranges,
     /// Another kind of run: many nodes, data that takes time to copy, and judges of waiting times and of `status`. A seed never
     /// chooses it by itself.
     Availability,
 }
 
 impl Scenario {
-    pub const ALL: [Scenario; 8] = [
+    pub const ALL: [Scenario; 9] = [
         Scenario::Calm,
         Scenario::Network,
         Scenario::Crashes,
@@ -41,6 +43,7 @@ impl Scenario {
         Scenario::Viewleader,
         Scenario::Damage,
         Scenario::Storm,
+        Scenario::Ranges,
         Scenario::Availability,
     ];
 
@@ -54,6 +57,7 @@ impl Scenario {
             Scenario::Viewleader => "viewleader",
             Scenario::Damage => "damage",
             Scenario::Storm => "storm",
+            Scenario::Ranges => "ranges",
             Scenario::Availability => "availability",
         }
     }
@@ -138,6 +142,8 @@ pub(crate) struct Plan {
     pub(crate) same_node_permille: u64,
     /// How many clients scan, watch, and write keys that expire.
     pub(crate) readers: [usize; 3],
+    /// How many clients list ranges and write into them.
+    pub(crate) listers: usize,
     /// Keys for single reads and writes.
     pub(crate) keys: usize,
     /// Keys for transactions.
@@ -202,10 +208,12 @@ impl Plan {
             Scenario::Storm,
         ][random.index(12)];
         let scenario = scenario.unwrap_or(drawn);
+        let has_ranges = scenario == Scenario::Ranges;
+        let faults_of = if has_ranges { drawn } else { scenario };
         let founders = random.between(3, 5) as usize;
         let nodes = founders + random.between(0, 3) as usize;
         let replication = if founders == 5 && random.chance(300) { 5 } else { 3 };
-        let partitions = 1 << random.between(0, 2);
+        let partitions = 1 << random.between(has_ranges.into(), 2);
         let fast = random.chance(500);
         // Failovers are so frequent that most primaries leave something unfinished.
         let restless = random.chance(350);
@@ -240,7 +248,7 @@ impl Plan {
             think_max: [1, 10, 40][random.index(3)] * MS,
             busy: random.between(1_500, 3_500) * MS,
             heal_max: 120_000 * MS,
-            link: link(random, scenario, fast),
+            link: link(random, faults_of, fast),
             bandwidth: None,
             replace_after_ms: 600_000,
             sync: [(50, 300), (200, 6 * MS), (200, 40 * MS)][random.index(3)],
@@ -254,8 +262,9 @@ impl Plan {
             view_write_max: [MS, 5 * MS, 150 * MS][random.index(3)],
             node_timeout_ms: if restless { random.between(50, 120) } else { random.between(150, 400) },
             fault_every: if restless { random.between(10, 80) } else { random.between(60, 500) } * MS,
-            faults: faults(random, scenario),
+            faults: faults(random, faults_of),
             readers: [random.index(3), random.index(3), random.index(2)],
+            listers: if has_ranges { random.between(3, 8) as usize } else { 0 },
             preferred: [0, 0, 0, 0, 1, 2][random.index(6)],
         };
         if plan.faults.wrong_clock > 0 {
@@ -290,7 +299,7 @@ fn faults(random: &mut Random, scenario: Scenario) -> FaultWeights {
     let none = FaultWeights { members: random.between(1, 5), wrong_clock, ..FaultWeights::default() };
     let mut maybe = |weight: u64| if random.chance(600) { weight } else { 0 };
     match scenario {
-        Scenario::Calm | Scenario::Availability => none,
+        Scenario::Calm | Scenario::Ranges | Scenario::Availability => none,
         Scenario::Network => FaultWeights { one_way: 3, isolate: 3, split: maybe(2), lag: maybe(4), ..none },
         Scenario::Crashes => FaultWeights {
             crash: 4,

@@ -1,4 +1,4 @@
-//! Clients that scan, watch, or write keys that expire.
+//! Clients that scan, watch, list (`lister.rs`), or write keys that expire.
 //!
 //! The invariants in `invariants/scans_and_watches.rs` compare what these clients see with what was committed. A
 //! watcher behaves like the client library: it continues after the last change it has seen, accepts only what follows
@@ -8,6 +8,7 @@ use crate::checker::{Action, Operation, Response};
 use crate::context::Context;
 use crate::event_queue::{BEGINNING_MS, MS, Micros, WALL_CLOCK_MS};
 use crate::events::{Request, RequestBody, Subscription, WorldEvent};
+use crate::lister::Lister;
 use crate::network::Endpoint;
 use bytes::Bytes;
 use replcore::{Answer, CommittedChanges, FeedError};
@@ -40,6 +41,7 @@ enum ReaderKind {
     Scanner(Option<PendingScan>),
     Watcher(Vec<WatchedPartition>),
     Expirer,
+    Lister(Lister),
 }
 
 #[derive(Debug)]
@@ -68,6 +70,7 @@ impl Reader {
         let kinds = (0..scanners).map(|_| ReaderKind::Scanner(None));
         let kinds = kinds.chain((0..watchers).map(|_| ReaderKind::Watcher(watched.clone())));
         let kinds = kinds.chain((0..expirers).map(|_| ReaderKind::Expirer));
+        let kinds = kinds.chain((0..ctx.plan.listers).map(|_| ReaderKind::Lister(Lister::default())));
         let kinds: Vec<ReaderKind> = kinds.collect();
         let reader =
             |(number, kind)| Reader { number, view: None, counter: 0, stopped: false, kind, history: Vec::new() };
@@ -109,7 +112,11 @@ impl Reader {
                 self.scan(ctx);
                 ctx.between(MS, TIMEOUT)
             }
-            ReaderKind::Expirer if self.stopped => return,
+            ReaderKind::Expirer | ReaderKind::Lister(_) if self.stopped => return,
+            ReaderKind::Lister(_) => {
+                self.list(ctx);
+                ctx.between(1, ctx.plan.think_max + 5 * MS)
+            }
             ReaderKind::Expirer => {
                 match ctx.random.below(3) {
                     0 => self.put(ctx),
@@ -119,6 +126,20 @@ impl Reader {
             }
         };
         ctx.after(delay, WorldEvent::Reader(self.number));
+    }
+
+    /// The ID of the next request.
+    fn next_id(&self, ctx: &Context) -> RequestId {
+        RequestId { client: self.client(ctx) as u64 + 1, counter: self.counter + 1 }
+    }
+
+    fn list(&mut self, ctx: &mut Context) {
+        let id = self.next_id(ctx);
+        if let ReaderKind::Lister(lister) = &mut self.kind
+            && let Some((partition, body)) = lister.request(ctx, id)
+        {
+            self.ask(ctx, partition, body);
+        }
     }
 
     fn scan(&mut self, ctx: &mut Context) {
@@ -161,7 +182,7 @@ impl Reader {
         };
         let count = PartitionCount::new(ctx.plan.partitions).expect("a plan's partitions are a power of two");
         let partition = count.partition_of(&key);
-        let id = RequestId { client: self.client(ctx) as u64 + 1, counter: self.counter + 1 };
+        let id = self.next_id(ctx);
         let stamp = Stamp(BEGINNING_MS + ctx.now / MS);
         let mutation = Mutation { key, kind, condition: Condition::None, fence: None };
         self.ask(ctx, partition, RequestBody::Mutate { id, stamp, mutation });
@@ -176,9 +197,9 @@ impl Reader {
             RequestBody::Get(key(0))
         } else {
             let then = (0..EXPIRING_KEYS).map(|place| TransactionOperation::Get { key: key(place) }).collect();
-            let id = RequestId { client: self.client(ctx) as u64 + 1, counter: self.counter + 1 };
+            let id = self.next_id(ctx);
             let transaction = Transaction { then, ..Transaction::default() };
-            RequestBody::Transact { id, stamp: Stamp(BEGINNING_MS + ctx.now / MS), transaction }
+            RequestBody::Transact { id, stamp: Stamp(BEGINNING_MS + ctx.now / MS), transaction, ranges: Vec::new() }
         };
         self.ask(ctx, count.partition_of(&key(0)), body);
     }
@@ -203,6 +224,16 @@ impl Reader {
     // ------------------------------------------------------------------------------------------- answers
 
     pub(crate) fn receive(&mut self, ctx: &mut Context, number: u64, answer: Answer) {
+        if number == self.counter
+            && let ReaderKind::Lister(lister) = &mut self.kind
+        {
+            // A second copy of this answer must not count for the next request.
+            self.counter += 1;
+            if lister.receive(ctx, answer) {
+                self.list(ctx);
+            }
+            return;
+        }
         let Answer::Page(page) = answer else { return };
         match &mut self.kind {
             ReaderKind::Scanner(scanning) if number == self.counter => {
@@ -223,7 +254,7 @@ impl Reader {
                 watched[place].cursor.get_or_insert(page.at);
                 self.subscribe(ctx, place);
             }
-            ReaderKind::Scanner(_) | ReaderKind::Expirer => {}
+            ReaderKind::Scanner(_) | ReaderKind::Expirer | ReaderKind::Lister(_) => {}
         }
     }
 

@@ -144,7 +144,7 @@ impl Writer {
                 let put =
                     |tag| TransactionOperation::Put { key: format!("{tag}t{client}").into(), value: value.clone() };
                 let transaction = Transaction { then: tags.iter().map(put).collect(), ..Transaction::default() };
-                RequestBody::Transact { id, stamp, transaction }
+                RequestBody::Transact { id, stamp, transaction, ranges: Vec::new() }
             }
         };
         let request = Request { client, number: self.attempts, attempt: 0, partition, body, timeout: ATTEMPT_MAX };

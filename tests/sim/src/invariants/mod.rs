@@ -8,6 +8,7 @@ mod committed_kept;
 mod committed_logs;
 mod durable_before_answered;
 mod fencing;
+mod lists;
 mod one_primary;
 mod only_committed_applied;
 mod requests_once;
@@ -16,6 +17,7 @@ mod site;
 mod stale_copies;
 mod terms_and_promises;
 
+pub(crate) use lists::{Listed, Write};
 pub(crate) use site::Site;
 
 use crate::disk::Disk;
@@ -49,6 +51,7 @@ pub(crate) struct Invariants {
     one_primary: one_primary::OnePrimary,
     terms: terms_and_promises::Terms,
     expiring_keys: scans_and_watches::ExpiringKeys,
+    lists: lists::Lists,
     /// By machine.
     copies: Vec<stale_copies::Copies>,
     /// By partition, the highest acknowledged version.
@@ -65,6 +68,7 @@ impl Invariants {
             one_primary: one_primary::OnePrimary::default(),
             terms: terms_and_promises::Terms::new(nodes, partitions),
             expiring_keys: scans_and_watches::ExpiringKeys::default(),
+            lists: lists::Lists::new(),
             copies: vec![stale_copies::Copies::default(); nodes],
             acknowledged: vec![Seq(0); partitions as usize],
         }
@@ -117,6 +121,8 @@ impl Invariants {
                     self.note("expiry", site, verdict);
                     let verdict = self.fencing.committed(site.partition, &entry);
                     self.note("fencing", site, verdict);
+                    let verdict = self.lists.committed(&entry);
+                    self.note("no phantoms", site, verdict);
                 }
                 Err(what) => return self.note("equal logs", site, Err(what)),
             }
@@ -224,6 +230,30 @@ impl Invariants {
     ) {
         if let Err(what) = scans_and_watches::scanned(&self.committed_logs, partition, query, page, floor, counted_at) {
             self.violated("scans", format!("{partition}: {what}"));
+        }
+    }
+
+    /// The present instant, for [`Listed`].
+    pub(crate) fn instant(&self) -> usize {
+        self.lists.instant()
+    }
+
+    /// A client has completed a list.
+    pub(crate) fn listed(&mut self, listed: &mut Listed) {
+        if let Err(what) = self.lists.listed(listed) {
+            self.violated("lists", what);
+        }
+    }
+
+    /// A client sends a transaction on the keys of lists.
+    pub(crate) fn transacting(&mut self, request: RequestId, writes: Vec<Write>, listed: Option<Listed>) {
+        self.lists.transacting(request, writes, listed);
+    }
+
+    /// A transaction that began at this instant has succeeded. If it changed nothing, no entry shows that.
+    pub(crate) fn range_held(&mut self, listed: &Listed, began: usize) {
+        if let Err(what) = self.lists.held(listed, began) {
+            self.violated("no phantoms", what);
         }
     }
 

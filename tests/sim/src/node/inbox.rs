@@ -232,15 +232,16 @@ impl Node {
                 query.purpose = types::RangePurpose::Count;
                 Event::ReadPage { handle, query }
             }
+            RequestBody::Range(query, at) => Event::read_range(handle, query.clone(), *at),
             RequestBody::Mutate { id, stamp, mutation } => {
                 let (id, stamp, mutation) = (*id, *stamp, mutation.clone());
                 let digest = RequestDigest::of_mutation(&mutation);
                 Event::Mutate { handle, proposal: Proposal { id, digest, stamp, mutation, forget_before } }
             }
-            RequestBody::Transact { id, stamp, transaction } => {
+            RequestBody::Transact { id, stamp, transaction, ranges } => {
                 let (id, stamp, parts) = (*id, *stamp, transaction.split(ctx.plan.partition_count()));
                 let on_failure = crate::transaction_client::on_failure(id.counter);
-                let digest = RequestDigest::of_transaction(transaction, on_failure);
+                let digest = RequestDigest::of_transaction(transaction, on_failure).with_ranges(ranges);
                 // P71 (settled retries): clients of 0.6 don't ask for it.
                 let logs_outcome = request.attempt > 0 && !transaction.is_read_only() && id.counter % 3 != 0;
                 let proposal = TransactionProposal {
@@ -248,7 +249,7 @@ impl Node {
                     digest,
                     stamp,
                     parts,
-                    ranges: Vec::new(),
+                    ranges: ranges.clone(),
                     on_failure,
                     logs_outcome,
                     forget_before,

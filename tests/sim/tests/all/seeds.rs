@@ -35,6 +35,23 @@ fn twenty_seeds_keep_the_promises_of_availability() {
     assert!(all.crashes > 20 && all.snapshots > 40 && all.moved > 40 && all.transactions > 5_000, "{all:?}");
 }
 
+/// Guards against half a transaction in a list, against phantoms, and against lists and ranges that never succeed.
+#[test]
+fn sixty_seeds_keep_the_rules_of_ranges() {
+    let mut all = Counts::default();
+    for seed in 0..60 {
+        let report = sim::run(seed, Some(Scenario::Ranges), TraceDetail::Nothing);
+        if let Some(violation) = report.violation {
+            panic!(
+                "seed {seed} violated {violation}\n\
+                 repeat with: cargo run --release -p sim -- --seeds {seed} --scenario ranges --trace"
+            );
+        }
+        all = all.plus(report.counts);
+    }
+    assert!(all.lists > 1_000 && all.checked_lists > 400 && all.range_transactions > 300, "{all:?}");
+}
+
 /// Guards against a source of randomness other than the seed: a clock, an address, the order of a hash table.
 #[test]
 fn the_same_seed_gives_the_same_trace() {

@@ -1,0 +1,228 @@
+//! A client that lists ranges, runs transactions that depend on them, and writes into them.
+//!
+//! It follows the protocol of the client library, but sends one request at a time, so that much can happen between two of them.
+//! Unlike the library, it sets no conditions on the listed keys: the range alone must protect the transaction.
+//! `invariants/lists.rs` judges what it sees.
+
+use crate::context::Context;
+use crate::event_queue::{BEGINNING_MS, MS, Micros, WALL_CLOCK_MS};
+use crate::events::RequestBody;
+use crate::invariants::{Listed, Write};
+use bytes::Bytes;
+use replcore::Answer;
+use std::collections::BTreeMap;
+use types::{
+    Condition, KeyRange, Lifetime, ListedRange, Mutation, MutationKind, Page, PartitionId, RangePurpose, RangeQuery,
+    RequestId, Seq, Stamp, Transaction, TransactionOperation,
+};
+
+/// How long to wait for an answer before the request is sent again.
+const PATIENCE: Micros = 150 * MS;
+/// After so many repeated requests, the operation is given up.
+const RETRIES_MAX: u32 = 5;
+const KEYS_PER_PREFIX: u64 = 4;
+/// A page of this size has room for all keys.
+const AMPLE_BYTES: usize = 1000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Lister {
+    operation: Option<Operation>,
+    /// When the next request is due.
+    due_at: Micros,
+    retries: u32,
+}
+
+#[derive(Debug)]
+enum Operation {
+    List(Box<Listing>),
+    /// The transaction that depends on this list comes next.
+    Listed(ListedRange, Box<Listed>),
+    /// With the list that it depends on, and the judge's instant when it began.
+    Write(PartitionId, RequestBody, Option<(Box<Listed>, usize)>),
+}
+
+#[derive(Debug)]
+struct Listing {
+    listed: Listed,
+    /// The requests that remain in this round. The last one is sent first.
+    requests: Vec<(PartitionId, RangeQuery)>,
+    /// Those of the first pages.
+    positions: BTreeMap<PartitionId, Seq>,
+    pages: usize,
+    /// The partition of the prefix's hash tag.
+    home: Option<PartitionId>,
+}
+
+/// Two prefixes with hash tags of different partitions, and one whose keys are in all partitions.
+fn prefix(ctx: &Context, choice: usize) -> String {
+    if choice < 2 { format!("r{{{}}}/", ctx.plan.hot[choice].escape_ascii()) } else { "r".to_owned() }
+}
+
+fn key(ctx: &mut Context, prefix: &str) -> Bytes {
+    format!("{prefix}{}", ctx.random.below(KEYS_PER_PREFIX)).into()
+}
+
+fn any_key(ctx: &mut Context) -> Bytes {
+    let choice = ctx.random.index(3);
+    key(ctx, &prefix(ctx, choice))
+}
+
+impl Lister {
+    /// The request to send now, if any. A write that begins now gets this ID.
+    pub(crate) fn request(&mut self, ctx: &mut Context, id: RequestId) -> Option<(PartitionId, RequestBody)> {
+        if ctx.now < self.due_at {
+            return None;
+        }
+        (self.due_at, self.retries) = (ctx.now + PATIENCE, self.retries + 1);
+        if self.operation.is_none() || self.retries > RETRIES_MAX {
+            self.retries = 0;
+            self.operation = Some(match ctx.random.below(10) {
+                0 | 1 => mutation(ctx, id),
+                2..=4 => transaction(ctx, id, None),
+                _ => Operation::List(Box::new(Listing::draw(ctx))),
+            });
+        }
+        if let Some(Operation::Listed(range, listed)) = self.operation.take_if(|it| matches!(it, Operation::Listed(..)))
+        {
+            self.operation = Some(transaction(ctx, id, Some((range, *listed))));
+        }
+        match self.operation.as_ref()? {
+            Operation::Listed(..) => None,
+            Operation::Write(partition, body, _) => Some((*partition, body.clone())),
+            Operation::List(listing) => {
+                let (partition, query) = listing.requests.last()?;
+                let at = listing.positions.get(partition).copied().unwrap_or_default();
+                Some((*partition, RequestBody::Range(query.clone(), at)))
+            }
+        }
+    }
+
+    /// Takes the answer to the last request. Returns whether the next request should follow at once.
+    pub(crate) fn receive(&mut self, ctx: &mut Context, answer: Answer) -> bool {
+        self.due_at = ctx.now;
+        if matches!(answer, Answer::Error(_)) {
+            return false;
+        }
+        self.retries = 0;
+        self.operation = match (self.operation.take(), answer) {
+            (Some(Operation::List(mut listing)), Answer::Page(page)) => {
+                listing.take(ctx, page);
+                if listing.requests.is_empty() { listing.finish(ctx) } else { Some(Operation::List(listing)) }
+            }
+            (Some(Operation::Write(_, _, Some((listed, began)))), Answer::Transacted { outcome, .. }) => {
+                if outcome.succeeded {
+                    ctx.counts.range_transactions += 1;
+                    ctx.invariants.range_held(&listed, began);
+                }
+                None
+            }
+            _ => None,
+        };
+        self.operation.is_some() && ctx.random.chance(800)
+    }
+}
+
+impl Listing {
+    fn draw(ctx: &mut Context) -> Listing {
+        let choice = ctx.random.index(4);
+        let prefix = prefix(ctx, choice);
+        let mut range = KeyRange::of_prefix(prefix.clone().into());
+        if ctx.random.chance(200) {
+            range = range.after(&key(ctx, &prefix));
+        }
+        if ctx.random.chance(200) {
+            range = range.before(key(ctx, &prefix));
+        }
+        let limit = [1, 2, 5, 100, 100][ctx.random.index(5)];
+        let mut query = RangeQuery::new(range, RangePurpose::List);
+        query.records_max = limit.min([1, 2, 100, 100][ctx.random.index(4)]);
+        query.bytes_max = if ctx.random.chance(150) { 30 } else { AMPLE_BYTES };
+        (query.descending, query.names_only) = (ctx.random.chance(500), ctx.random.chance(100));
+        let mut requests = Vec::new();
+        for partition in ctx.plan.partition_count().partitions_of_prefix(prefix.as_bytes()) {
+            requests.insert(ctx.random.index(requests.len() + 1), (partition, query.clone()));
+        }
+        let home = (choice < 2).then(|| requests[0].0);
+        let listed = Listed { query, limit, items: Vec::new(), instant: ctx.invariants.instant() };
+        Listing { listed, requests, positions: BTreeMap::new(), pages: 0, home }
+    }
+
+    fn take(&mut self, ctx: &mut Context, page: Page) {
+        let Some((partition, query)) = self.requests.pop() else { return };
+        if query.purpose == RangePurpose::Check {
+            return;
+        }
+        if page.resume.is_some() && page.items.len() < query.records_max && query.bytes_max == AMPLE_BYTES {
+            ctx.invariants.violated("lists", format!("{partition}: {page:?} ends before the limits of {query:?}"));
+        }
+        self.pages += 1;
+        self.positions.entry(partition).or_insert(page.at);
+        let Listed { items, limit, .. } = &mut self.listed;
+        items.extend(page.items.into_iter().map(|item| (item.name, item.value)));
+        items.sort_by(|one, other| query.order(&one.0, &other.0));
+        items.truncate(*limit);
+        let matters = |resume: &Bytes| items.get(*limit - 1).is_none_or(|(last, _)| query.order(resume, last).is_lt());
+        self.requests.extend(page.resume.filter(matters).map(|resume| (partition, query.continued(&resume))));
+        // P75 (lists): only a single page needs no second round.
+        if self.requests.is_empty() && self.pages > 1 {
+            let check = RangeQuery::new(self.deciding_range(), RangePurpose::Check);
+            for partition in self.positions.keys() {
+                self.requests.insert(ctx.random.index(self.requests.len() + 1), (*partition, check.clone()));
+            }
+        }
+    }
+
+    /// A limit that is reached ends the range.
+    fn deciding_range(&self) -> KeyRange {
+        let Listed { query, limit, items, .. } = &self.listed;
+        items.get(limit - 1).map_or_else(|| query.range.clone(), |(last, _)| query.range_through(last))
+    }
+
+    /// Has the list judged. Most lists of a hash tag are followed by a transaction.
+    fn finish(mut self, ctx: &mut Context) -> Option<Operation> {
+        ctx.counts.lists += 1;
+        ctx.counts.checked_lists += u64::from(self.pages > 1);
+        ctx.invariants.listed(&mut self.listed);
+        let home = self.home.filter(|_| ctx.random.chance(800))?;
+        let range = ListedRange::new(self.deciding_range(), self.positions[&home]);
+        Some(Operation::Listed(range, Box::new(self.listed)))
+    }
+}
+
+/// Writes a key, which may expire, or deletes it.
+fn mutation(ctx: &mut Context, id: RequestId) -> Operation {
+    let (key, value) = (any_key(ctx), Bytes::from(format!("{}.{}", id.client, id.counter)));
+    let lifetime = Lifetime::until(WALL_CLOCK_MS + ctx.now / MS + ctx.random.between(1, 200));
+    let kind = match ctx.random.below(3) {
+        0 => MutationKind::Delete,
+        1 => MutationKind::Put(value),
+        _ => MutationKind::PutExpiring { value, lifetime },
+    };
+    let partition = ctx.plan.partition_count().partition_of(&key);
+    let mutation = Mutation { key, kind, condition: Condition::None, fence: None };
+    Operation::Write(partition, RequestBody::Mutate { id, stamp: Stamp(BEGINNING_MS + ctx.now / MS), mutation }, None)
+}
+
+/// Writes and deletes up to three keys of any partitions. With a range, it may also write nothing.
+fn transaction(ctx: &mut Context, id: RequestId, depends_on: Option<(ListedRange, Listed)>) -> Operation {
+    let (range, listed) = depends_on.unzip();
+    let mut writes: Vec<Write> = Vec::new();
+    for _ in 0..ctx.random.between(if range.is_some() { 0 } else { 2 }, 3) {
+        let key = any_key(ctx);
+        writes.retain(|(other, _)| *other != key);
+        writes.push((key, ctx.random.chance(600).then(|| format!("{}.{}", id.client, id.counter).into())));
+    }
+    let step = |(key, value): Write| match value {
+        Some(value) => TransactionOperation::Put { key, value },
+        None => TransactionOperation::Delete { key },
+    };
+    // The prefix comes first, and so chooses the home.
+    let conditions = range.iter().map(|listed| (listed.range.prefix.clone(), Condition::None)).collect();
+    let transaction =
+        Transaction { conditions, then: writes.iter().cloned().map(step).collect(), ..Transaction::default() };
+    let home = ctx.plan.partition_count().partition_of(transaction.first_key().expect("it has a range or a write"));
+    ctx.invariants.transacting(id, writes, listed.clone());
+    let (stamp, ranges) = (Stamp(BEGINNING_MS + ctx.now / MS), range.into_iter().collect());
+    let listed = listed.map(|listed| (Box::new(listed), ctx.invariants.instant()));
+    Operation::Write(home, RequestBody::Transact { id, stamp, transaction, ranges }, listed)
+}
