@@ -98,10 +98,10 @@ def test_a_read_through_the_client_in_a_function_gets_a_warning(db, key, cluster
     assert [warning.filename for warning in warned] == [__file__] * 4
 
     async def beside_a_function():
-        async with ringleader.asyncio.Client(cluster.leaders) as db:
-            await asyncio.gather(db.transact(lambda _: asyncio.sleep(0.2)), db.get(key))
+        async with ringleader.asyncio.Client(cluster.leaders) as other:
+            await asyncio.gather(other.transact(lambda _: asyncio.sleep(0.2)), other.get(key))
             with pytest.warns(UserWarning, match="not part of the transaction"):
-                await db.transact(lambda _: db.get(key))
+                await other.transact(lambda _: other.get(key))
 
     with warnings.catch_warnings():
         warnings.simplefilter("error")

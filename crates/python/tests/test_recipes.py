@@ -1,9 +1,10 @@
 """The recipes in Python and in Rust, each with several processes, while a node is killed."""
 
 import os
+import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from itertools import accumulate
 from pathlib import Path
 
@@ -34,6 +35,16 @@ class Programs:
 
 def succeed(processes):
     assert [process.wait(120) for process in processes] == [0] * len(processes)
+
+
+@contextmanager
+def stopped(processes):
+    """So that they are in the middle of their work when the node is killed."""
+    for process in processes:
+        process.send_signal(signal.SIGSTOP)
+    yield
+    for process in processes:
+        process.send_signal(signal.SIGCONT)
 
 
 def registry(start, _):
@@ -77,9 +88,11 @@ def semaphore(start, db):
 
 
 def unique_index(start, db):
-    addresses = [f"{number % 4}@example.org" for number in accumulate(range(40))]
+    addresses = [f"{number % 4}@example.org" for number in accumulate(range(150))]
     users = [start("unique_index.py", f"user{user}", *addresses[user:]) for user in range(3)]
-    yield
+    until(lambda: db.count("users/"))
+    with stopped(users):
+        yield
     succeed(users)
     by_user = {item.key.removeprefix(b"users/"): item.value for item in db.list("users/")}
     assert len(by_user) == 3
@@ -87,20 +100,21 @@ def unique_index(start, db):
 
 
 def feed(start, db):
-    posters = [start("feed.py", "post", "ann", *(f"{poster}{number:02}" for number in range(25))) for poster in POSTERS]
+    posters = [start("feed.py", "post", "ann", *(f"{poster}{number:02}" for number in range(75))) for poster in POSTERS]
     until(lambda: db.count("feed/{ann}/"))
-    yield
+    with stopped(posters):
+        yield
     succeed(posters)
     succeed([reader := start("feed.py", "read", "ann")])
     pages = [line.split() for line in reader.lines()]
-    assert [len(page) for page in pages] == [10] * 7 + [5]
+    assert [len(page) for page in pages] == [10] * 22 + [5]
     for poster in POSTERS:
-        assert [text for page in pages for text in page if text[0] == poster] == [f"{poster}{number:02}" for number in range(24, -1, -1)]
+        assert [text for page in pages for text in page if text[0] == poster] == [f"{poster}{number:02}" for number in range(74, -1, -1)]
 
 
 def test_the_recipes_work_through_the_kill_of_a_node(tmp_path):
     """Each recipe begins, yields for the kill, and checks its results."""
-    with playground(tmp_path, 19000, "--leaders", "1", "--partitions", "16") as cluster, ExitStack() as stack:
+    with playground(tmp_path, 19000, "--leaders", "1") as cluster, ExitStack() as stack:
         db = stack.enter_context(ringleader.Client(cluster.leaders))
         start = Programs(cluster, stack).start
         recipes = [recipe(start, db) for recipe in (registry, semaphore, unique_index, feed, work_queue)]

@@ -194,7 +194,7 @@ impl Stage {
                 );
             })
         });
-        join(weather, join_all(programs)).await;
+        tokio::join!(weather, join_all(programs), watches::read_slowly(&processes[1]));
         Some(())
     }
 

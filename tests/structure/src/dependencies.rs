@@ -104,7 +104,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("catalogue", &[]),
-    ("compare", &["tls", "etcd-front"]),
+    ("compare", &["types", "client", "tls", "etcd-front"]),
     ("structure", &[]),
     ("e2e", &["types", "tls", "engine", "wire", "client", "dhtctl"]),
 ];

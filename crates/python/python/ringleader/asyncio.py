@@ -7,7 +7,16 @@ from typing import TYPE_CHECKING, TypeVar
 from ._errors import ConditionFailedError, Error
 from ._event_loop import finish, wait
 from ._settings import BaseClient
-from ._shared import BaseLease, BaseLock, BaseWatch, Deadline, Renewed, as_fence, as_lifetime, as_prefix_to_delete
+from ._shared import (
+    BaseLease,
+    BaseLock,
+    BaseWatch,
+    Deadline,
+    Renewed,
+    as_fence,
+    as_lifetime,
+    as_prefix_to_delete,
+)
 from ._transactions import BaseTransaction, warn_in_transaction
 from ._values import (
     OMITTED,

@@ -93,7 +93,9 @@ impl Watcher {
     pub(super) fn new(number: u64, filter: Filter, outbox: Arc<Outbox>, subscriptions: usize) -> Option<Watcher> {
         let suffix_bytes = if let Filter::Prefix { suffix, .. } = &filter { suffix.len() } else { 0 };
         let bytes = WATCH_BYTES + filter.names().len() + suffix_bytes + subscriptions * SUBSCRIPTION_BYTES;
-        let _memory = (bytes <= WATCHES.free()).then(|| WATCHES.take(bytes))?;
+        // Backups have streams of their own. They must find room after a failover, whatever programs have opened.
+        let reserve = if outbox.is_shared { WATCHES.used() / 32 } else { 0 };
+        let _memory = (bytes + reserve <= WATCHES.free()).then(|| WATCHES.take(bytes))?;
         let id = if outbox.is_shared { new_id() } else { outbox.id };
         gauge!("storaged_watches").increment(1);
         Some(Watcher { id, number, filter, outbox, in_flight: AtomicUsize::new(0), _memory })

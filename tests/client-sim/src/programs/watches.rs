@@ -1,12 +1,12 @@
-//! A program that keeps a cache with a watch.
+//! Programs that watch.
 
 use super::process::Process;
 use crate::world::{locked, ms};
 use bytes::Bytes;
-use client::{WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
-use std::collections::BTreeMap;
+use client::{PutOutcome, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::{Instant, sleep, timeout};
-use types::Seq;
+use types::{Condition, Seq};
 
 /// How long a watch may take to notice that a partition is away.
 const NOTICED_WITHIN: std::time::Duration = ms(6000);
@@ -70,4 +70,33 @@ async fn follow(process: &Process) -> Result<(), client::Error> {
         process.violated("current watches", &format!("all is well again, but it says {:?}", watch.status()));
     }
     Ok(())
+}
+
+/// P77 (shared watch streams): a watch that is read seldom gets all its changes. The other watches of its process go on.
+pub(crate) async fn read_slowly(process: &Process) {
+    let Ok(mut watch) = process.client.watch(WatchTarget::Prefix("bulk/".into()), WatchFrom::Now) else { return };
+    if process.call("a watch", watch.next()).await.is_none() {
+        return;
+    }
+    while process.goes_on() {
+        // More than fits into the watch's queue and the node's window.
+        let (key, mut unreported) = (format!("bulk/{}", process.world.below(8)), BTreeSet::new());
+        for _ in 0..20 {
+            let put = process.client.put(key.clone(), vec![0; 100 << 10], Condition::None);
+            if let Some(PutOutcome::Done(written)) = process.call("a put", put).await {
+                unreported.insert(written.version);
+            }
+        }
+        process.world.pause(1000, 4000).await;
+        while let Some(oldest) = unreported.first() {
+            match timeout(ms(20_000), watch.next()).await {
+                Ok(Ok(WatchEvent::Changed { version, .. })) if version <= *oldest => unreported.remove(&version),
+                other => {
+                    return process
+                        .violated("watches", &format!("{key} lacks {oldest}: {:?}", other.map(|it| it.map(drop))));
+                }
+            };
+        }
+        process.world.count("slow reads");
+    }
 }
