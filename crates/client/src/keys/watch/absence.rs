@@ -25,9 +25,26 @@ pub(super) type Absence = (Instant, PartitionId);
 pub(super) struct Absences {
     pub(super) unsubscribed: Option<Absence>,
     pub(super) unconfirmed: Option<Absence>,
+    /// The partition that has come back last, and how many events the watch had been sent with those that it had missed.
+    returned: Option<(PartitionId, u64)>,
 }
 
 impl Absences {
+    /// Returns whether that is a change.
+    pub(super) fn set_unsubscribed(&mut self, absence: Option<Absence>, events_sent: u64) -> bool {
+        let before = std::mem::replace(&mut self.unsubscribed, absence);
+        if let (Some((_, partition)), None) = (before, absence) {
+            self.returned = Some((partition, events_sent));
+        }
+        before != absence
+    }
+
+    /// For the program, a partition is away until it has taken the events that it had missed.
+    pub(super) fn away_after(self, events_taken: u64) -> Option<PartitionId> {
+        let unread = self.returned.filter(|(_, events_sent)| events_taken < *events_sent);
+        self.longest().map(|(_, partition)| partition).or(unread.map(|(partition, _)| partition))
+    }
+
     pub(super) fn longest(self) -> Option<Absence> {
         self.unsubscribed.into_iter().chain(self.unconfirmed).min()
     }
@@ -89,7 +106,8 @@ impl Failures {
         self.0.entry(partition).or_insert(Failure { first: now, last: now, is_behind: true }).is_behind = true;
     }
 
-    /// A subscription works if it is live, or has lasted for a while: a node refuses one at once.
+    /// A subscription works if it is live. A stream that isn't shared doesn't tell that, but it refuses a subscription at once. So
+    /// one that has lasted for a while works there.
     pub(super) fn retain(&mut self, works: impl Fn(PartitionId) -> bool) {
         self.0.retain(|partition, _| !works(*partition));
     }

@@ -200,15 +200,15 @@ impl Watch {
     }
 
     /// Whether the events so far, with those that have arrived and wait, show the present. A partition that is away is noticed
-    /// within about five seconds. From the first call on, that costs a request to each node per second.
+    /// within about five seconds, and counts as back once its missed events were taken. From the first call on, that costs a request to each node per second.
     pub fn status(&mut self) -> WatchStatus {
         if let Some((client, partitions, absences)) = self.unconfirmed.take() {
             self.tasks.spawn_on(absence::confirm(client, partitions, absences), &self.runtime);
         }
-        match self.absences.borrow().longest() {
+        match self.absences.borrow().away_after(self.batches.events_received - self.queue.len() as u64) {
             _ if self.failure.is_some() => WatchStatus::Ended,
             _ if self.is_loading() => WatchStatus::Loading,
-            Some((_, partition)) => WatchStatus::Away { partition },
+            Some(partition) => WatchStatus::Away { partition },
             None => WatchStatus::Current,
         }
     }

@@ -4,6 +4,7 @@ use super::events::{EventBatch, WatchEvent};
 use crate::error::Error;
 use bytes::Bytes;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{mpsc, watch};
 
 /// How many batches may wait.
@@ -24,18 +25,23 @@ pub(super) struct Sender {
     batches: mpsc::Sender<Batch>,
     /// The bytes that wait. A sender that waits for room reserves none: it may not be polled before others are done.
     waiting: Arc<watch::Sender<usize>>,
+    events_sent: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
 pub(super) struct Receiver {
     batches: mpsc::Receiver<Batch>,
+    pub(super) events_received: u64,
     waiting: Arc<watch::Sender<usize>>,
 }
 
 pub(super) fn new() -> (Sender, Receiver) {
     let (sender, batches) = mpsc::channel(BATCHES_MAX);
     let waiting = Arc::new(watch::Sender::new(0));
-    (Sender { batches: sender, waiting: waiting.clone() }, Receiver { batches, waiting })
+    (
+        Sender { batches: sender, waiting: waiting.clone(), events_sent: Arc::default() },
+        Receiver { batches, events_received: 0, waiting },
+    )
 }
 
 impl Sender {
@@ -50,7 +56,14 @@ impl Sender {
         }
         let bytes = bytes_of(&batch);
         self.waiting.send_modify(|waiting| *waiting += bytes);
-        self.batches.send(batch).await.map_err(|_| Dropped)
+        let count = count_of(&batch);
+        self.batches.send(batch).await.map_err(|_| Dropped)?;
+        self.events_sent.fetch_add(count, Ordering::Relaxed);
+        Ok(())
+    }
+
+    pub(super) fn events_sent(&self) -> u64 {
+        self.events_sent.load(Ordering::Relaxed)
     }
 
     /// Resolves when the caller has dropped the watch.
@@ -64,8 +77,13 @@ impl Receiver {
     pub(super) async fn next(&mut self) -> Option<Batch> {
         let batch = self.batches.recv().await?;
         self.waiting.send_modify(|waiting| *waiting -= bytes_of(&batch));
+        self.events_received += count_of(&batch);
         Some(batch)
     }
+}
+
+fn count_of(batch: &Batch) -> u64 {
+    batch.as_ref().map_or(0, |batch| batch.events.len() as u64)
 }
 
 fn bytes_of(batch: &Batch) -> usize {

@@ -90,8 +90,8 @@ impl Subscriber {
                 self.unsubscribed.keys().for_each(|id| self.failures.note_behind(*id));
             }
             self.subscribe_due(&view).await?;
-            let absence = self.failures.longest();
-            self.absences.send_if_modified(|all| std::mem::replace(&mut all.unsubscribed, absence) != absence);
+            let (absence, events_sent) = (self.failures.longest(), self.wanted.batches.events_sent());
+            self.absences.send_if_modified(|all| all.set_unsubscribed(absence, events_sent));
             let next_due = self.unsubscribed.values().min().copied();
             tokio::select! {
                 Some(started) = self.starts.next(&self.wanted) => match started {
@@ -278,9 +278,10 @@ impl Subscriber {
         for part in batch.parts {
             self.handle_changes(connection, part).await?;
         }
-        self.connections.seat(connection).into_iter().for_each(|seat| seat.handled(bytes));
+        let is_shared = self.connections.seat(connection).map(|seat| seat.handled(bytes)).is_some();
         let subscription = |id| self.partitions.subscription(id).filter(|it| it.connection == connection);
-        self.failures.retain(|id| subscription(id).is_some_and(|it| it.is_live || it.since.elapsed() >= ABSENT_AFTER));
+        let works = |it: Subscription| if is_shared { it.is_live } else { it.since.elapsed() >= ABSENT_AFTER };
+        self.failures.retain(|id| subscription(id).is_some_and(works));
         Ok(())
     }
 

@@ -166,7 +166,8 @@ impl State {
             let mut run: Vec<_> = std::iter::once(first).chain(others).collect();
             let positions = run.iter().map(|part| (PartitionId(part.partition), Seq(part.through)));
             if ends_partitions {
-                let ended = Arc::new(positions.collect());
+                let ended: Positions = Arc::new(positions.collect());
+                Arc::make_mut(&mut self.positions).retain(|partition, _| !ended.contains_key(partition));
                 self.watches.values().for_each(|watcher| watcher.send(NodeEvent::Ended(Arc::clone(&ended))));
             } else if number == 0 {
                 Arc::make_mut(&mut self.positions).extend(positions);
