@@ -316,7 +316,7 @@ async fn reports_of_nodes_are_answered() {
 
     let report = v1::Stuck { partition: stuck, term: configuration.term.0, ..Default::default() };
     session.send(FromNode::Stuck(report)).await;
-    let led_by_another = session.view_where(|view| view.configurations[stuck as usize].primary() != Some(own)).await;
+    session.view_where(|view| view.configurations[stuck as usize].primary() != Some(own)).await;
 
     let request = v1::StatusRequest {};
     let status = cluster.members[0].client().status(request).await.unwrap().into_inner();
@@ -324,9 +324,23 @@ async fn reports_of_nodes_are_answered() {
     assert!(status.alarms.iter().any(|alarm| alarm.contains("damaged")), "{:?}", status.alarms);
 
     // Only the primary knows whether it has everything. Another node's claim would let prior members delete their data.
-    let term = led_by_another.configurations[stuck as usize].term.0;
-    session.send(FromNode::Activated(v1::Activated { partition: stuck, term })).await;
-    let Some(ToNode::Refused(error)) = session.next().await else { panic!("another node has activated the term") };
+    // The leader goes on changing the view, so a term may be over when the claim arrives.
+    let error = loop {
+        let view = session.view.clone().unwrap();
+        let (partition, foreign) = (0u32..).zip(&view.configurations).find(|(_, c)| c.primary() != Some(own)).unwrap();
+        session.send(FromNode::Activated(v1::Activated { partition, term: foreign.term.0 })).await;
+        let mut answer = session.next().await;
+        while let Some(ToNode::View(_)) = answer {
+            answer = session.next().await;
+        }
+        match answer {
+            Some(ToNode::Refused(error)) => break error,
+            Some(ToNode::Activated(v1::ActivatedReply { accepted: false, .. })) => {
+                session.view_where(|view| view.configurations[partition as usize].term > foreign.term).await;
+            }
+            other => panic!("another node has claimed the term, and got {other:?}"),
+        }
+    };
     assert!(error.message.contains("does not lead"), "{}", error.message);
 }
 
