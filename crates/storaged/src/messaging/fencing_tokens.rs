@@ -60,6 +60,12 @@ impl FencingTokens {
         is_answer || are_new
     }
 
+    /// P34 (versions after a restore): a restore has retired tokens, and only the next heartbeat's answer says which. Until then, each
+    /// token is asked about.
+    pub(crate) fn forget_issued(&self) {
+        self.lock().issued = 0;
+    }
+
     /// Call this before [`FencingTokens::is_issued`]: the answer may arrive between the two calls.
     pub(crate) fn is_answered(&self, question: Option<u64>) -> bool {
         question.is_some_and(|question| question <= self.lock().answered)
@@ -72,5 +78,22 @@ impl FencingTokens {
 
     pub(crate) fn wants_ended_grants(&self) -> bool {
         self.lock().wants_ended_grants
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a token of the old cluster that passes for the token of the restore's own lock.
+    #[test]
+    fn no_earlier_token_counts_once_a_restore_has_begun() {
+        let tokens = FencingTokens::default();
+        tokens.learn(FencingToken(0), FencingToken(1), 0);
+        assert!(tokens.is_issued(FencingToken(1)));
+        tokens.forget_issued();
+        assert!(!tokens.is_issued(FencingToken(1)));
+        assert!(tokens.learn(FencingToken(500), FencingToken(501), 0));
+        assert_eq!([1, 501].map(|token| tokens.is_issued(FencingToken(token))), [false, true]);
     }
 }

@@ -22,6 +22,9 @@ impl Session {
 
     /// P34 (versions after a restore): must run before the node answers any request, or reports the epoch of a new offset.
     pub(super) async fn learn_version_offset(&mut self, version_offset: u64) {
+        if version_offset > self.first_numbers.known.version_offset {
+            self.fencing_tokens.forget_issued();
+        }
         self.first_numbers.learn(FirstNumbers { version_offset, ..FirstNumbers::default() }).await;
         self.session_state.set_version_offset(VersionOffset(self.first_numbers.known.version_offset));
     }
