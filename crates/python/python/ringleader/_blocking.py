@@ -17,7 +17,7 @@ from ._shared import (
     as_lifetime,
     as_prefix_to_delete,
 )
-from ._transactions import BaseTransaction, warn_in_transaction
+from ._transactions import BaseTransaction, commit, validate, warn_in_transaction
 from ._values import (
     OMITTED,
     Data,
@@ -236,20 +236,21 @@ class Client(BaseClient):
 
     def transact(self, function: Callable[[Transaction], T], *, fence: Lock | Fence | None = None) -> T:
         """Calls the function, and makes its writes together. If something that it has read has changed, it is called again."""
-        run = finish(self._connection().transaction())
+        connection = self._connection()
+        run = finish(connection.transaction())
         while True:
-            transaction = Transaction(self, run)
+            transaction = Transaction(connection)
             try:
-                with transaction._running():
+                with transaction._running(run):
                     result = function(transaction)
             except Exception:
-                if (again := finish(transaction._validate())) is None:
+                if (again := finish(validate(run))) is None:
                     raise
             else:
                 if inspect.iscoroutine(result):
                     result.close()
                     raise TypeError("the function is a coroutine function; use ringleader.asyncio")
-                if (again := finish(transaction._commit(fence))) is None:
+                if (again := finish(commit(run, fence))) is None:
                     return result
             run = again
 

@@ -15,9 +15,9 @@ RUNNING: ContextVar["BaseTransaction | None"] = ContextVar("ringleader.transacti
 
 
 class BaseTransaction:
-    def __init__(self, client: BaseClient, run: _native.Run) -> None:
-        self._client, self._native = client, run
-        self._is_over = False
+    def __init__(self, connection: _native.Connection) -> None:
+        self._connection = connection
+        self._native: _native.Run | None = None
 
     def put(self, key: Data, value: Data, *, ttl: Seconds | None = None, lease: BaseLease | None = None) -> None:
         self._run().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease))
@@ -30,31 +30,34 @@ class BaseTransaction:
         self._run().increment(as_bytes(key), as_integer(by, "by", -(2**63)))
 
     def _run(self) -> _native.Run:
-        if self._is_over:
+        if self._native is None:
             raise RuntimeError("the transaction is over; use it only in its function")
         return self._native
 
     @contextmanager
-    def _running(self) -> Iterator[None]:
+    def _running(self, run: _native.Run) -> Iterator[None]:
+        self._native = run
         outer = RUNNING.set(self)
         try:
             yield
         finally:
-            self._is_over = True
+            self._native = None
             RUNNING.reset(outer)
 
-    def _commit(self, fence: BaseLock | Fence | None) -> _native.Call[_native.Run | None]:
-        """The call returns the next run if something that was read has changed. Otherwise the writes are made."""
-        return self._native.end(False, as_fence(fence))
 
-    def _validate(self) -> _native.Call[_native.Run | None]:
-        """After an exception. It may come from values that never existed together."""
-        return self._native.end(True, None)
+def commit(run: _native.Run, fence: BaseLock | Fence | None) -> _native.Call[_native.Run | None]:
+    """The call returns the next run if something that was read has changed. Otherwise the writes are made."""
+    return run.end(False, as_fence(fence))
+
+
+def validate(run: _native.Run) -> _native.Call[_native.Run | None]:
+    """After an exception. It may come from values that never existed together."""
+    return run.end(True, None)
 
 
 def warn_in_transaction(client: BaseClient) -> None:
     """For the client's reads: the transaction would commit although their keys have changed."""
     transaction = RUNNING.get()
-    if transaction is not None and transaction._client is client and not transaction._is_over:
+    if transaction is not None and transaction._native is not None and transaction._connection is client._connection():
         advice = "read through the function's argument, as in tx.get or tx.list"
         warnings.warn(f"this read is not part of the transaction, which won't notice if the keys change; {advice}", stacklevel=3)

@@ -17,7 +17,7 @@ from ._shared import (
     as_lifetime,
     as_prefix_to_delete,
 )
-from ._transactions import BaseTransaction, warn_in_transaction
+from ._transactions import BaseTransaction, commit, validate, warn_in_transaction
 from ._values import (
     OMITTED,
     Data,
@@ -220,17 +220,18 @@ class Client(BaseClient):
         return await finish(self._connection().set_ttl(as_bytes(key), as_lifetime(ttl, None)[0]))
 
     async def transact(self, function: Callable[[Transaction], Awaitable[T]], *, fence: Lock | Fence | None = None) -> T:
-        run = await finish(self._connection().transaction())
+        connection = self._connection()
+        run = await finish(connection.transaction())
         while True:
-            transaction = Transaction(self, run)
+            transaction = Transaction(connection)
             try:
-                with transaction._running():
+                with transaction._running(run):
                     result = await function(transaction)
             except Exception:
-                if (again := await finish(transaction._validate())) is None:
+                if (again := await finish(validate(run))) is None:
                     raise
             else:
-                if (again := await finish(transaction._commit(fence))) is None:
+                if (again := await finish(commit(run, fence))) is None:
                     return result
             run = again
 
