@@ -51,6 +51,7 @@ pub(crate) fn show_all(config: &Config) {
         "Replicas on other nodes that lack changes, of the partitions that this node serves",
     );
     show_gauge("storaged_replication_lag_seconds", "For how long the first of them has lacked changes");
+    show_gauge("storaged_watches", "Open watches of the partitions that this node leads");
     show_gauge("storaged_epoch", "The epoch of the node's view");
     show_gauge("storaged_viewleader_connected", "1 while the node has a session with a viewleader");
     show_gauge("storaged_detours", "Servers that this node reaches only through another server");
