@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         duty: Duty::Active,
         life: Life::Alive,
         room_bytes: Some(1 << 40),
-        reusable_bytes: 0,
+        is_low: false,
     };
     let (members, bytes) = (vec![Vec::new(); partitions], vec![1 << 20; partitions]);
     let mut problem = Problem { sites: (0..nodes).map(site).collect(), members, bytes, replicas, group_size };

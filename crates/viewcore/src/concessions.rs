@@ -2,27 +2,40 @@
 
 use crate::cluster_state::ClusterState;
 use crate::plan::layout::{Concession, Obstacle};
-use crate::words::{list, number, partitions};
+use crate::words::{list, number, partitions, size};
 use types::NodeId;
 use types::health::{Severity, Trouble};
 
 /// The most nodes that a line names.
 const NAMED_MAX: usize = 8;
+const LEAVES_ROOM: &str = "so that the disks keep room for new values";
 
-/// A replica that can't leave is an alarm. Everything else is a notice.
+/// A replica that can't leave or can't be added is an alarm. Everything else is a notice.
 pub(crate) fn trouble(state: &ClusterState, concession: &Concession) -> Trouble {
     let zone = |node: NodeId| state.node(node).map_or("", |info| &info.zone);
     let line = match *concession {
-        Concession::Held { node, replicas, obstacle } => {
+        Concession::Held { node, replicas, bytes, obstacle } => {
             let held = format!("{} can't move off {node}", partitions(replicas));
+            let there = if zone(node).is_empty() { String::new() } else { format!(" to zone {}", zone(node)) };
+            let cure = format!("add a storage node with {} of room{there}, or free that much", size(bytes));
+            let waits = format!("the rebuild of {} of {node} waits, {LEAVES_ROOM}", partitions(replicas));
             return Severity::Warning.because(match obstacle {
-                Obstacle::Room => format!("{held}: no node that may take them has room; free some space, or add a storage node"),
+                Obstacle::Room if state.is_alive(node) => format!("{held}: no node that may take them has room; {cure}"),
+                Obstacle::Room if state.node(node).is_some_and(|info| info.duty.leaves()) => format!("{waits}; {cure}"),
+                Obstacle::Room => format!("{waits}; start {node} again, or {cure}"),
                 Obstacle::Zones => format!(
                     "{held}: they must stay in zone {} so that any one zone may fail, but its other nodes are dead or cordoned; \
                      start or uncordon one, or add a storage node there",
                     zone_name(zone(node))
                 ),
             });
+        }
+        Concession::Short { partitions: count, bytes } => {
+            return Severity::Warning.because(format!(
+                "another replica of {} waits, {LEAVES_ROOM}; add a storage node with {} of room, or free that much",
+                partitions(count),
+                size(bytes)
+            ));
         }
         Concession::TooSmall { node, fits, share, weight } => {
             let (fits, share) = (number(fits as usize), number(share as usize));

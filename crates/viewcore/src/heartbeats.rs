@@ -53,11 +53,22 @@ pub struct NodeReport {
     pub room_bytes: Option<u64>,
     /// The space that deleted data still takes in its store.
     pub reusable_bytes: u64,
+    /// `None` from a node of release 0.6.
+    pub stored: Option<Stored>,
     /// Whether it was started with `--preferred-primary`.
     pub is_preferred: bool,
     /// Whether a compaction of its store would be worthwhile, and whether one is running.
     pub wants_compaction: bool,
     pub is_compacting: bool,
+}
+
+/// P66 (room): all data in a node's store. That includes replicas that are half copied, or not deleted yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Stored {
+    /// Its size by [`PartitionSize::estimated_bytes`].
+    pub estimated_bytes: u64,
+    /// What it really takes.
+    pub data_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -69,8 +80,8 @@ pub struct PartitionSize {
 }
 
 impl PartitionSize {
-    /// The approximate disk space of one replica in a fresh store.
-    pub fn disk_bytes(self) -> u64 {
+    /// The most disk space that one replica takes in a fresh store, on either engine.
+    pub fn estimated_bytes(self) -> u64 {
         (self.bytes / 2).saturating_mul(3).saturating_add(self.keys.saturating_mul(KEY_OVERHEAD_BYTES))
     }
 }
@@ -190,11 +201,6 @@ impl Heartbeats {
     /// The bytes of all partitions, as last reported.
     pub(crate) fn total_bytes(&self) -> u128 {
         self.total_bytes
-    }
-
-    /// P66 (room): how much the node can store before its disk is nearly full; `None` if it has not reported that.
-    pub fn room_bytes(&self, node: NodeId) -> Option<u64> {
-        self.report(node).and_then(|report| if report.low_space { Some(0) } else { report.room_bytes })
     }
 
     /// The node's last report; `None` if it has sent none to this leader.

@@ -33,6 +33,14 @@ pub(crate) fn duration(ms: u64) -> String {
     }
 }
 
+/// `700 MiB`, `12 GiB`, rounded up.
+pub(crate) fn size(bytes: u64) -> String {
+    match bytes.div_ceil(1 << 20).max(1) {
+        mib @ ..10_240 => format!("{} MiB", number(mib as usize)),
+        mib => format!("{} GiB", number(mib.div_ceil(1 << 10) as usize)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -45,5 +53,6 @@ mod tests {
         let names = ["a", "b", "c"].map(str::to_owned);
         assert_eq!([0, 1, 2, 3].map(|count| list(&names[..count], 2, "nodes")), ["", "a", "a and b", "3 nodes"]);
         assert_eq!([0, 59_001, 60_001, 7_200_001].map(duration), ["0 s", "1 min", "2 min", "3 h"]);
+        assert_eq!([0, (1 << 30) + 1, (10 << 30) + 1].map(size), ["1 MiB", "1,025 MiB", "11 GiB"]);
     }
 }

@@ -5,11 +5,13 @@ use crate::messaging::reports::Reports;
 use crate::messaging::shard_inbox::Shards;
 use crate::store::compaction::Compactor;
 use crate::store::disk::shared_log::WalSharedLog;
+use crate::store::disk_space::contents::{Contents, ContentsMeter};
 use crate::store::engine_threads::snapshot_reader::SnapshotReader;
 use crate::store::memory_account::MemoryAccount;
 use crate::store::scrub::Scrub;
 use engine::Engine;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,7 +21,7 @@ use types::limits::HEARTBEAT_EVERY;
 use types::{Epoch, NodeId, PartitionId, View};
 use wire::v1;
 
-/// How often sizes and metrics are updated. They are only for display.
+/// How often sizes and metrics are updated.
 const SIZES_EVERY: Duration = Duration::from_secs(1);
 /// How often to look for data that no view assigns to this node, while there may be some.
 const SURPLUS_EVERY: Duration = Duration::from_millis(200);
@@ -44,6 +46,8 @@ pub(crate) struct Figures {
     pub(crate) has_caught_up: bool,
     /// Sizes of the partitions that this node serves. Each is reported once.
     pub(crate) sizes: Vec<v1::PartitionSize>,
+    /// `None` until the first measurement.
+    pub(crate) contents: Option<Contents>,
 }
 
 impl StorageReport {
@@ -84,16 +88,18 @@ pub(crate) struct StorageCounter {
     pub(crate) snapshot_reader: SnapshotReader,
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) node: NodeId,
+    /// Tells the disk monitor about the unused space in the store's files.
+    pub(crate) reusable_bytes: Arc<AtomicU64>,
 }
 
 impl StorageCounter {
     /// Works until the node ends.
     pub(crate) async fn run(self) {
         let (mut sizes, mut surplus, mut disk) = (every(SIZES_EVERY), every(SURPLUS_EVERY), every(HEARTBEAT_EVERY));
-        let mut log_before = wal::WalCounters::default();
+        let (mut log_before, mut meter) = (wal::WalCounters::default(), ContentsMeter::default());
         loop {
             tokio::select! {
-                _ = sizes.tick() => log_before = self.count(log_before),
+                _ = sizes.tick() => log_before = self.count(log_before, &mut meter),
                 _ = surplus.tick() => self.update_figures(),
                 _ = disk.tick() => {
                     let write_ms = self.log.writer().write_time().as_millis();
@@ -103,12 +109,16 @@ impl StorageCounter {
         }
     }
 
-    fn count(&self, log_before: wal::WalCounters) -> wal::WalCounters {
+    fn count(&self, log_before: wal::WalCounters, meter: &mut ContentsMeter) -> wal::WalCounters {
         let log = self.log.writer().counters();
         metrics::counter!("storaged_log_syncs_total").increment(log.groups - log_before.groups);
         metrics::counter!("storaged_log_bytes_total").increment(log.bytes - log_before.bytes);
         metrics::gauge!("storaged_log_retained_bytes").set(log.retained_bytes as f64);
-        self.memory.set_index(self.engine.statistics().index_bytes);
+        let statistics = self.engine.statistics();
+        let contents = meter.measure(&statistics);
+        self.reusable_bytes.store(contents.reusable_bytes, Relaxed);
+        self.report.lock().contents = Some(contents);
+        self.memory.set_index(statistics.index_bytes);
         node_metrics::show_memory(self.memory.budget(), self.memory.used());
         let serving = self.reports.serving.partitions();
         metrics::gauge!("storaged_serving_partitions").set(serving.len() as f64);

@@ -164,7 +164,6 @@ impl NodeRuntime {
             shards: shards.clone(),
             applier: applier.clone(),
             disk: disk_monitor.space(),
-            reusable_bytes: disk_monitor.reusable_bytes(),
             scrub: scrub.clone(),
             failure: failure.clone(),
             memory: memory.clone(),
@@ -195,6 +194,7 @@ impl NodeRuntime {
             memory: memory.clone(),
         };
         let counter = StorageCounter {
+            reusable_bytes: disk_monitor.reusable_bytes(),
             report: storage_report,
             scrub: scrub.clone(),
             log: log.clone(),

@@ -6,14 +6,14 @@
 use crate::basics::failure::NodeFailure;
 use crate::messaging::apply_scope::ApplyScope;
 use crate::messaging::shard_inbox::Shards;
-use crate::store::disk_space::volumes::{Volume, fresh_bytes};
+use crate::store::disk_space::contents::{WASTE_FACTOR, estimated_bytes};
+use crate::store::disk_space::volumes::Volume;
 use crate::store::disk_space::{DiskSpace, Room};
 use crate::store::engine_threads::applier::Applier;
 use crate::store::memory_account::MemoryAccount;
 use crate::store::scrub::Scrub;
 use engine::{Engine, Statistics};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -23,8 +23,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 const WORTHWHILE_CHECKS_MIN: u32 = 4;
 /// The required number of checks doubles with each failure in a row, up to about six hours.
 const DOUBLINGS_MAX: u32 = 10;
-/// A store that takes this many times the space that its contents need is compacted even if the contents have never been larger.
-const WASTE_FACTOR: u64 = 3;
 /// A compaction must free more than this to be worthwhile.
 const UNUSED_BYTES_MIN: u64 = 64 << 20;
 /// The pause between two pages of the copy while the engine is busy for clients.
@@ -51,7 +49,6 @@ pub(crate) struct Store {
     pub(crate) shards: Shards,
     pub(crate) applier: Applier,
     pub(crate) disk: watch::Receiver<DiskSpace>,
-    pub(crate) reusable_bytes: Arc<AtomicU64>,
     pub(crate) memory: Arc<MemoryAccount>,
     pub(crate) scrub: Arc<Scrub>,
     pub(crate) failure: Arc<NodeFailure>,
@@ -89,7 +86,6 @@ impl Compactor {
                 store.reclaim(|| self.last().is_running).await;
                 let sizes = Sizes::of(&store.engine.statistics());
                 let is_wanted = judge.check(sizes) && store.check_room().is_ok() && !store.scrub.record().is_damaged();
-                store.reusable_bytes.store(judge.reusable_bytes(sizes), Ordering::Relaxed);
                 self.0.send_modify(|last| last.is_wanted = is_wanted && !last.is_running);
                 if judge.worthwhile_checks == 1 {
                     // The engine may give space back by itself at a checkpoint.
@@ -167,7 +163,7 @@ struct Sizes {
 
 impl Sizes {
     fn of(statistics: &Statistics) -> Sizes {
-        Sizes { store: statistics.disk_bytes, needed: fresh_bytes(statistics) }
+        Sizes { store: statistics.disk_bytes, needed: estimated_bytes(statistics) }
     }
 }
 
@@ -194,12 +190,6 @@ impl Judge {
         let pays = is_due && store.saturating_sub(needed) > needed.max(UNUSED_BYTES_MIN);
         self.worthwhile_checks = if pays { self.worthwhile_checks.saturating_add(1) } else { 0 };
         self.worthwhile_checks >= WORTHWHILE_CHECKS_MIN << self.failures.min(DOUBLINGS_MAX)
-    }
-
-    /// Approximate bytes that deleted keys have left unused in the store's files. For keys that were deleted before the node's
-    /// start, the estimate rests on the size of the store.
-    fn reusable_bytes(&self, Sizes { store, needed }: Sizes) -> u64 {
-        self.peak_bytes.clamp(store / WASTE_FACTOR, store).saturating_sub(needed)
     }
 
     /// Notes a successful compaction. Keys that were deleted during it may have been copied first, so the earlier size still

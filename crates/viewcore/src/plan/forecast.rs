@@ -1,10 +1,11 @@
 //! Turns the replicated state into the planner's [`Problem`], and predicts the result of all planned moves.
 
 use super::layout::{self, Concession, Groups, Life, Problem, Site, Step};
+use super::space::Space;
 use crate::cluster_state::ClusterState;
 use crate::heartbeats::Heartbeats;
 use crate::zones::{self, Zones};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use types::placement::Spread;
 use types::{Configuration, NodeId, NodeInfo, PartitionId};
 
@@ -62,9 +63,9 @@ impl Forecast {
     }
 }
 
-/// All nodes, in the order of their IDs.
+/// All nodes, in the order of their IDs, and without their room.
 pub(super) fn sites(state: &ClusterState, heartbeats: &Heartbeats, gone: &BTreeSet<NodeId>) -> Vec<Site> {
-    let (zones, room_bytes) = (Zones::of(state), room_bytes(state, heartbeats));
+    let zones = Zones::of(state);
     let site = |info: &NodeInfo| Site {
         id: info.id,
         zone: zones.number(info.id),
@@ -75,32 +76,31 @@ pub(super) fn sites(state: &ClusterState, heartbeats: &Heartbeats, gone: &BTreeS
             false if gone.contains(&info.id) => Life::Gone,
             false => Life::Away,
         },
-        room_bytes: room_bytes.get(&info.id).copied(),
-        reusable_bytes: heartbeats.report(info.id).map_or(0, |report| report.reusable_bytes),
+        room_bytes: None,
+        is_low: heartbeats.report(info.id).is_some_and(|report| report.low_space),
     };
     state.nodes().map(site).collect()
 }
 
-/// P66 (room): each node's reported free space, less the replicas that are being copied to it.
-pub(super) fn room_bytes(state: &ClusterState, heartbeats: &Heartbeats) -> BTreeMap<NodeId, u64> {
-    let reported = state.nodes().filter_map(|info| Some((info.id, heartbeats.room_bytes(info.id)?)));
-    let mut room_bytes = BTreeMap::from_iter(reported);
-    for (partition, underway) in state.moves() {
-        let bytes = heartbeats.size(*partition).disk_bytes();
-        room_bytes.entry(underway.joins).and_modify(|room| *room = room.saturating_sub(bytes));
-    }
-    room_bytes
-}
-
 /// A partition with a learner counts as if its move were already done, so a new plan does not undo it.
 pub(super) fn problem(state: &ClusterState, heartbeats: &Heartbeats, gone: &BTreeSet<NodeId>) -> Problem {
-    let sites = sites(state, heartbeats, gone);
+    let (mut sites, space) = (sites(state, heartbeats, gone), Space::of(state, heartbeats));
     let replication = state.view().map_or(1, |view| view.replication.max(1));
-    let members = state.configurations().map(|(id, it)| places(&sites, &members_after_move(state, id, it))).collect();
+    let members =
+        Vec::from_iter(state.configurations().map(|(id, it)| places(&sites, &members_after_move(state, id, it))));
+    let bytes = Vec::from_iter(state.configurations().map(|(partition, _)| space.bytes(partition)));
+    let mut held_bytes = vec![0u64; sites.len()];
+    for (members, bytes) in members.iter().zip(&bytes) {
+        members.iter().for_each(|place| held_bytes[*place] = held_bytes[*place].saturating_add(*bytes));
+    }
+    sites
+        .iter_mut()
+        .zip(held_bytes)
+        .for_each(|(site, held_bytes)| site.room_bytes = space.room_with(site.id, held_bytes));
     Problem {
         sites,
         members,
-        bytes: state.configurations().map(|(partition, _)| heartbeats.size(partition).disk_bytes()).collect(),
+        bytes,
         replicas: replication.into(),
         group_size: state.group_size().nodes(replication.into()).map(|nodes| nodes as usize),
     }

@@ -21,6 +21,7 @@ pub mod placement;
 pub mod primary_balance;
 mod primary_choice;
 pub mod replica_moves;
+mod space;
 pub mod weighted_shares;
 
 pub use failover::{Findings, StuckReport, failover, replace_stuck};

@@ -32,13 +32,13 @@ pub(super) struct Queued {
     pub(super) planned: PlannedMove,
     /// The members that the partition had when the move was planned. If they have changed since, the move is dropped.
     pub(super) members: Vec<NodeId>,
-    /// The move is also dropped unless it leaves the new node more free space than this.
+    /// The move waits until it leaves the new node more room than this.
     pub(super) headroom_bytes: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Inputs {
-    /// The nodes. Their free space is reduced to whether they have any.
+    /// The nodes. Their room is reduced to whether it is known.
     sites: Vec<Site>,
     replication: u8,
     group_size: GroupSize,
@@ -73,8 +73,10 @@ impl MoveQueue {
         heartbeats: &Heartbeats,
         gone: &BTreeSet<NodeId>,
     ) {
-        let coarse =
-            |site: Site| Site { room_bytes: site.room_bytes.map(|room| room.min(1)), reusable_bytes: 0, ..site };
+        let coarse = |site: Site| Site {
+            room_bytes: heartbeats.report(site.id).and_then(|it| it.room_bytes).map(|_| 0),
+            ..site
+        };
         let inputs = Inputs {
             sites: forecast::sites(state, heartbeats, gone).into_iter().map(coarse).collect(),
             replication: view.replication,

@@ -4,10 +4,11 @@
 //! Each step is a change of the view of its own. So a new leader sees in the view how far every move has got, and
 //! continues. The [`MoveQueue`] says what should move where.
 
-use super::forecast::{self, PlannedMove, members_after_move};
+use super::forecast::{PlannedMove, members_after_move};
 use super::move_queue::{MoveQueue, Queued};
 use super::partition_index::PartitionIndex;
 use super::primary_choice::{PrimaryChooser, with_primary_first};
+use super::space::Space;
 use crate::cluster_state::{ClusterState, MoveUnderway};
 use crate::command::{Cause, Change, Step};
 use crate::heartbeats::Heartbeats;
@@ -165,7 +166,7 @@ impl Planner<'_> {
         if queue.queue.is_empty() {
             return;
         }
-        let mut room_bytes = forecast::room_bytes(self.state, self.heartbeats);
+        let (space, mut room_bytes) = (Space::of(self.state, self.heartbeats), BTreeMap::new());
         let mut busy = self.moves_per_node();
         let moves_max = self.state.policy().moves_per_node;
         let mut later = VecDeque::new();
@@ -189,10 +190,13 @@ impl Planner<'_> {
                 later.push_back(queued);
                 continue;
             }
-            // P66 (room).
-            if let Some(room) = joins.and_then(|joins| room_bytes.get_mut(&joins)) {
-                let left = room.saturating_sub(self.heartbeats.size(partition).disk_bytes());
+            // P66 (room): the plan counts on space that may not be free yet.
+            if let Some(joins) = joins
+                && let Some(room) = room_bytes.entry(joins).or_insert_with(|| space.room_now(joins))
+            {
+                let left = room.saturating_sub(space.bytes(partition));
                 if left <= headroom_bytes {
+                    later.push_back(queued);
                     continue;
                 }
                 *room = left;

@@ -24,7 +24,7 @@ fn site(place: usize, zone: usize, weight: u32) -> Site {
         duty: Duty::Active,
         life: Life::Alive,
         room_bytes: None,
-        reusable_bytes: 0,
+        is_low: false,
     }
 }
 
@@ -79,6 +79,34 @@ impl Cluster {
         let mut loads = vec![0; self.problem.sites.len()];
         self.problem.members.iter().flatten().for_each(|place| loads[*place] += 1);
         loads
+    }
+
+    /// The part of the node's space that is used with `more` bytes; 0 if its disk has no limit.
+    fn fullness_with(&self, place: usize, more: u64) -> f64 {
+        let used = self.used(place);
+        self.problem.sites[place].room_bytes.map_or(0.0, |room| (used + more) as f64 / (used + room).max(1) as f64)
+    }
+
+    fn used(&self, place: usize) -> u64 {
+        let own = self.problem.members.iter().zip(&self.problem.bytes).filter(|(members, _)| members.contains(&place));
+        own.map(|(_, bytes)| bytes).sum()
+    }
+
+    fn fullest(&self) -> f64 {
+        let living = (0..self.problem.sites.len()).filter(|place| self.problem.sites[*place].life == Life::Alive);
+        living.map(|place| self.fullness_with(place, 0)).fold(0.0, f64::max)
+    }
+
+    /// Gives all nodes disks of the same size, of which the fullest uses `percent`. Returns that size.
+    fn limit_disks(&mut self, percent: u64) -> u64 {
+        let used = Vec::from_iter((0..self.problem.sites.len()).map(|place| self.used(place)));
+        let space = used.iter().max().unwrap() * 100 / percent;
+        self.problem.sites.iter_mut().zip(used).for_each(|(site, used)| site.room_bytes = Some(space - used));
+        space
+    }
+
+    fn lose(&mut self, places: impl IntoIterator<Item = usize>, life: Life) {
+        places.into_iter().for_each(|place| self.problem.sites[place].life = life);
     }
 
     fn peers(&self) -> Vec<usize> {
@@ -273,7 +301,7 @@ proptest! {
         let problem = &cluster.problem;
         for (members, bytes) in problem.members.iter().zip(&problem.bytes) {
             let free = || (0..problem.sites.len()).filter(|place| problem.sites[*place].receives() && !members.contains(place));
-            let has_room = free().any(|place| problem.sites[place].room_bytes.is_none_or(|room| room > *bytes));
+            let has_room = free().any(|place| cluster.fullness_with(place, *bytes) < 0.799);
             let is_gone = |place: &usize| problem.sites[*place].life == Life::Gone;
             prop_assert!(!has_room || members.len() == problem.replicas && !members.iter().any(is_gone), "a repair waits");
             for site in members.iter().map(|place| problem.sites[*place]).filter(|site| !site.stays()) {
@@ -325,7 +353,8 @@ fn a_growing_cluster_keeps_its_groups_small_and_moves_little() {
 fn a_zone_that_is_away_still_counts_until_it_is_gone() {
     let mut cluster = Cluster::even(6, 3, true);
     (cluster.problem.sites[2].duty, cluster.problem.sites[5].life) = (Duty::Draining, Life::Away);
-    assert_eq!(cluster.settle(), [Concession::Held { node: NodeId(3), replicas: 128, obstacle: Obstacle::Zones }]);
+    let held = Concession::Held { node: NodeId(3), replicas: 128, bytes: 160 * BYTES, obstacle: Obstacle::Zones };
+    assert_eq!(cluster.settle(), [held]);
     assert_eq!(cluster.copies, 0);
     cluster.problem.sites[2].life = Life::Gone;
     cluster.settle();
@@ -431,4 +460,164 @@ fn a_new_node_waits_for_the_replicas_of_a_dead_one() {
     cluster.problem.sites[2].duty = Duty::Removed;
     cluster.settle();
     assert_eq!((cluster.loads(), cluster.copies), (vec![256, 256, 0, 256], 256));
+}
+
+/// P81 (repairs leave room). Guards against a rebuild that fills the disks, against one that waits although it fits, and against a
+/// zone that can't get its replicas back.
+#[test]
+fn the_rebuild_of_a_zone_leaves_room_for_new_values() {
+    for (nodes, percent) in [6, 9, 12, 30].into_iter().flat_map(|nodes| [40, 55, 60, 70, 85, 95].map(|it| (nodes, it)))
+    {
+        let mut cluster = Cluster::even(nodes, 3, true);
+        cluster.limit_disks(percent);
+        let (before, zone) = (cluster.fullest(), (2..nodes).step_by(3));
+        cluster.lose(zone.clone(), Life::Gone);
+        let waiting = |it| match it {
+            Concession::Held { replicas, bytes, obstacle: Obstacle::Room, .. } => Some((replicas, bytes)),
+            _ => None,
+        };
+        let (replicas, bytes) =
+            cluster.settle().into_iter().filter_map(waiting).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1));
+        let case = format!("{nodes} nodes at {percent} %: {}", cluster.describe());
+        assert_eq!(replicas, zone.clone().map(|place| cluster.loads()[place]).sum(), "{case}");
+        assert_eq!((replicas == 0, bytes), (percent <= 55, replicas as u64 * BYTES * 5 / 4), "{case}");
+        assert!(cluster.fullest() <= before.max(if replicas == 0 { 0.85 } else { 0.8 }), "{case}");
+        cluster.lose(zone, Life::Alive);
+        cluster.settle();
+        assert!((0..256).all(|partition| cluster.survives_any_zone(partition)), "{case}");
+    }
+}
+
+/// P81 (repairs leave room). Guards against replicas that are rebuilt in other zones, and then fill the rest of their own.
+#[test]
+fn the_loss_of_one_node_fills_no_other() {
+    for (nodes, zones, percent) in [(9, 3, 70), (9, 3, 78), (6, 1, 75), (12, 1, 78), (12, 3, 85)] {
+        let mut cluster = Cluster::even(nodes, zones, true);
+        cluster.limit_disks(percent);
+        cluster.lose([2], Life::Gone);
+        cluster.settle();
+        assert!(cluster.fullest() <= 0.9, "{percent} % become {}: {}", cluster.fullest(), cluster.describe());
+    }
+}
+
+/// P81 (repairs leave room). Guards against a repair that waits although its partition takes no writes, and against a missing replica
+/// that is not reported.
+#[test]
+fn only_a_repair_that_restores_writes_goes_ahead() {
+    let mut cluster = Cluster::even(9, 3, true);
+    cluster.limit_disks(80);
+    cluster.problem.sites[0].is_low = true;
+    cluster.lose([2, 5, 8], Life::Gone);
+    let steps = next_round(&cluster.problem, &mut cluster.groups).steps;
+    assert!(!steps.is_empty() && steps.iter().all(|it| cluster.problem.members[it.partition as usize].contains(&0)));
+
+    let mut cluster = Cluster::even(6, 1, true);
+    cluster.limit_disks(70);
+    cluster.problem.replicas = 4;
+    assert!(matches!(cluster.settle()[0], Concession::Short { partitions: 100.., .. }) && cluster.fullest() <= 0.8);
+}
+
+/// P82 (relief). Guards against a new node that changes the groups, or takes replicas which it has to pass on.
+#[test]
+fn replacing_a_dead_node_copies_little_more_than_its_data() {
+    for (nodes, zones) in (3..=31).flat_map(|nodes| [(nodes, 1), (nodes, 3)]) {
+        // In a smaller zone, the successor would get much fuller than the usual node.
+        let is_usual = |(percent, _): &(u64, bool)| *percent < 80 || nodes % zones == 0;
+        for (percent, has_groups) in
+            [(30, true), (78, true), (85, true), (95, true), (85, false)].into_iter().filter(is_usual)
+        {
+            let mut cluster = Cluster::even(nodes, zones, has_groups);
+            let (space, dead) = (cluster.limit_disks(percent), nodes / 2);
+            let had = cluster.loads()[dead];
+            cluster.lose([dead], Life::Away);
+            cluster.join(dead % zones, 100, Some(space));
+            cluster.settle();
+            cluster.change_leader();
+            cluster.problem.sites[dead].duty = Duty::Removed;
+            cluster.settle();
+            let case = format!("{} copies for {had} at {percent} %: {}", cluster.copies, cluster.describe());
+            assert!(cluster.loads()[dead] == 0 && cluster.copies <= had + had / 10 + 4, "{case}");
+        }
+    }
+}
+
+/// P82 (relief). Guards against a new node that goes on waiting, and against one that waits although it is needed.
+#[test]
+fn a_new_node_waits_only_while_it_may_succeed_a_dead_one() {
+    let changes: [fn(&mut [Site]); 3] =
+        [|sites| sites[2].life = Life::Alive, |sites| sites[5].is_low = true, |sites| sites[5].duty = Duty::Draining];
+    for change in changes {
+        let mut cluster = Cluster::even(6, 3, true);
+        cluster.lose([2], Life::Away);
+        [2, 0].into_iter().for_each(|zone| cluster.join(zone, 100, None));
+        cluster.settle();
+        assert!(cluster.loads()[6] == 0 && cluster.loads()[7] > 0, "{}", cluster.describe());
+        change(&mut cluster.problem.sites);
+        cluster.settle();
+        assert!(cluster.loads()[6] > 0, "{}", cluster.describe());
+    }
+}
+
+/// P82 (relief). Guards against nodes that keep all they had, because the other nodes of their group are full too.
+#[test]
+fn new_nodes_relieve_full_disks_whatever_the_groups() {
+    for (nodes, zones) in (3..=30).step_by(3).flat_map(|nodes| [(nodes, 1), (nodes, 3)]) {
+        for (percent, added) in [(79, 3), (85, 3), (85, 6), (99, 3), (99, 9)] {
+            let mut cluster = Cluster::even(nodes, zones, true);
+            let space = cluster.limit_disks(percent);
+            (0..added).for_each(|nth| cluster.join(nth % zones, 100, Some(space)));
+            cluster.settle();
+            // What the old nodes hold if each gives the same part, and the new ones keep their headroom.
+            let fair =
+                (percent as f64 - 75.0 * added as f64 / nodes as f64) / 100.0 + 1.0 * BYTES as f64 / space as f64;
+            let case = format!("{nodes} + {added} nodes at {percent} %: {}", cluster.describe());
+            assert!(cluster.fullest() <= fair.max(0.8), "{} {case}", cluster.fullest());
+            assert!(
+                cluster.loads().iter().all(|load| *load as f64 <= 1.2 * 768.0 / (nodes + added) as f64 + 1.0),
+                "{case}"
+            );
+        }
+    }
+}
+
+/// P82 (relief). Guards against moves that only count replicas, against advice that does, and against moves that free space starts.
+#[test]
+fn a_large_partition_counts_with_its_bytes() {
+    for (nodes, large) in [6, 9, 15].into_iter().flat_map(|nodes| [0, 77, 255].map(|large| (nodes, large))) {
+        let mut cluster = Cluster::even(nodes, 3, true);
+        cluster.problem.bytes[large] = 200 * BYTES;
+        let space = cluster.limit_disks(95);
+        let mut advised = cluster.clone();
+        let weight = |it| if let Concession::TooSmall { node, weight, .. } = it { Some((node, weight?)) } else { None };
+        let named = Vec::from_iter(advised.settle().into_iter().filter_map(weight));
+        assert_eq!((advised.copies, named.len()), (0, 3), "{}", advised.describe());
+        named.iter().for_each(|(node, weight)| advised.problem.sites[node.0 as usize - 1].weight = *weight);
+        advised.settle();
+        assert!(advised.fullest() <= 0.8, "{} after {named:?}: {}", advised.fullest(), advised.describe());
+
+        (0..3).for_each(|zone| cluster.join(zone, 100, Some(space)));
+        cluster.settle();
+        assert!(cluster.fullest() <= 0.8, "{}: {}", cluster.fullest(), cluster.describe());
+    }
+}
+
+/// P66 (room). Guards against an upgrade, or growing data, that moves replicas.
+#[test]
+fn free_space_alone_starts_no_move() {
+    for (nodes, zones) in (3..=40).flat_map(|nodes| [(nodes, 1), (nodes, 3)]) {
+        for percent in [70, 79, 85, 99] {
+            let mut cluster = Cluster::even(nodes, zones, true);
+            cluster.problem.bytes.iter_mut().zip(0..).for_each(|(bytes, nth)| *bytes += nth * nth % 7 * BYTES / 4);
+            cluster.problem.bytes[nodes] = 10 * BYTES;
+            cluster.limit_disks(percent);
+            assert!(!cluster.advance(1), "at {percent} %, {} moves: {}", cluster.copies, cluster.describe());
+            cluster.change_leader();
+            assert!(
+                !cluster.advance(1),
+                "at {percent} %, {} moves of a new leader: {}",
+                cluster.copies,
+                cluster.describe()
+            );
+        }
+    }
 }

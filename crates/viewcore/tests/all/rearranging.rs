@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use types::health::Severity;
 use types::placement::{GroupSize, MayFail};
 use types::{ClusterId, Duty, NodeId, PartitionCount};
-use viewcore::heartbeats::{NodeReport, PartitionSize};
+use viewcore::heartbeats::{NodeReport, PartitionSize, Stored};
 use viewcore::notes::{Moment, Notes};
 use viewcore::plan::replica_moves::next_steps;
-use viewcore::plan::{self, MoveQueue, PartitionIndex};
+use viewcore::plan::{self, Forecast, MoveQueue, PartitionIndex};
 use viewcore::verdict::{Facts, Survey, alarms};
 use viewcore::{
     Bootstrap, ClusterState, Command, Event, Heartbeat, Heartbeats, Leader, LeaderSettings, Registration, Serving, Step,
@@ -147,6 +147,29 @@ fn a_planned_move_begins_only_if_it_still_fits() {
     // 6,000 bytes are on their way, and 20,000 are headroom.
     tell(&mut heartbeats, 28_000);
     assert_eq!(advance(&mut state, &heartbeats, &[], queue).len(), 1);
+}
+
+/// P66 (room). Guards against plans that go by the estimate, overlook space that will be reused, or change while a node deletes.
+#[test]
+fn plans_count_real_bytes() {
+    let mut state = in_zones(ClusterId(7), 3);
+    join(&mut state, 4);
+    // Each partition is estimated at 1,500 bytes. The new node's share is eight of them.
+    let planned = |data_bytes: Option<u64>, room_bytes, reusable_bytes, surplus_bytes| {
+        let mut heartbeats = all_serve(&state);
+        let sizes = state.configurations().map(|(id, _)| (id, PartitionSize { keys: 0, bytes: 1_000 })).collect();
+        let stored = data_bytes.map(|data_bytes| Stored { estimated_bytes: 24_000, data_bytes });
+        let report = NodeReport { stored, ..NodeReport::default() };
+        heartbeats.add(NodeId(1), Heartbeat { report, sizes, ..Heartbeat::default() });
+        let stored = data_bytes.map(|_| Stored { estimated_bytes: surplus_bytes / 2 * 3, data_bytes: surplus_bytes });
+        let report = NodeReport { room_bytes: Some(room_bytes), reusable_bytes, stored, ..NodeReport::default() };
+        heartbeats.add(NodeId(4), Heartbeat { report, ..Heartbeat::default() });
+        Forecast::new(&state, &heartbeats, &BTreeSet::new(), Default::default()).moves.len()
+    };
+    assert_eq!(planned(None, 8_000, 0, 0), 4, "nodes of 0.6 don't say what their data takes");
+    assert_eq!(planned(Some(16_000), 8_000, 0, 0), 6);
+    assert_eq!(planned(Some(16_000), 2_000, 6_000, 0), 6);
+    assert_eq!(planned(Some(16_000), 2_000, 0, 6_000), 6);
 }
 
 /// P65 (groups). Guards against an upgrade that moves data, and against a new leader that forms other groups.

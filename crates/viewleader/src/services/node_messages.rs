@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use types::limits::REPLICATION_MAX;
 use types::{BootNonce, Epoch, Incarnation, NodeId, PartitionCount, PartitionId, Term};
 use viewcore::cluster_state::NODES_MAX as CLUSTER_NODES_MAX;
-use viewcore::heartbeats::{NodeReport, PartitionSize};
+use viewcore::heartbeats::{NodeReport, PartitionSize, Stored};
 use viewcore::traffic::NodeTraffic;
 use viewcore::{Heartbeat, Hindrance, Registration, Serving, Symptoms};
 use wire::convert::{Malformed, cluster_from_wire};
@@ -77,6 +77,9 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
         low_space: heartbeat.low_space,
         room_bytes: heartbeat.room_bytes,
         reusable_bytes: heartbeat.reusable_bytes,
+        stored: heartbeat
+            .estimated_bytes
+            .map(|estimated_bytes| Stored { estimated_bytes, data_bytes: heartbeat.data_bytes }),
         is_preferred: heartbeat.preferred_primary,
         wants_compaction: heartbeat.wants_compaction,
         is_compacting: heartbeat.compacting,

@@ -2,7 +2,8 @@
 //!
 //! [`monitor`] measures all [`volumes`] that the node writes to, and [`thresholds`] turns the free bytes into one of three
 //! levels ([`Room`]). Heartbeats report low space to the viewleaders, which tell all nodes which nodes have little. [`policy`]
-//! decides which writes are refused. Refusing work is always safe, so safety depends on none of this.
+//! decides which writes are refused. Refusing work is always safe, so safety depends on none of this. [`contents`] estimates how much
+//! of the store's files can be used again.
 //!
 //! | | enough | low | none left |
 //! | --- | --- | --- | --- |
@@ -42,6 +43,7 @@
 //! - Updates without viewleaders. While none can be reached, nodes use the last report about each other's space. A follower
 //!   then protects itself by taking no entries once most of its reserve is gone.
 
+pub(crate) mod contents;
 pub(crate) mod monitor;
 pub(crate) mod policy;
 pub(crate) mod thresholds;
@@ -62,8 +64,6 @@ pub(crate) struct DiskSpace {
     pub(crate) is_only_log_full: bool,
     /// The last measurement. If only this field changes, subscribers are not woken.
     pub(crate) volumes: Volumes,
-    /// Unused space in the store's files. A change of this field doesn't wake subscribers either.
-    pub(crate) reusable_bytes: u64,
     /// Whether the data directory is gone, so that a restart would not find it. `here` is then [`Room::NoneLeft`].
     pub(crate) is_lost: bool,
     /// Nodes with little space, as the viewleaders last reported. This node may be among them, but `here` is newer.

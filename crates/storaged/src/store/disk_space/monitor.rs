@@ -41,7 +41,7 @@ impl DiskMonitor {
         self.layout.clone()
     }
 
-    /// The counter in which the compactor reports the unused space in the store's files.
+    /// The counter for the unused space in the store's files.
     pub(crate) fn reusable_bytes(&self) -> Arc<AtomicU64> {
         self.reusable_bytes.clone()
     }
@@ -95,7 +95,6 @@ impl DiskMonitor {
         self.space.send_if_modified(|space| {
             let has_changed = (space.here, space.is_only_log_full) != (now, is_only_log_full);
             (space.here, space.is_only_log_full, space.volumes) = (now, is_only_log_full, volumes);
-            space.reusable_bytes = self.reusable_bytes.load(Ordering::Relaxed);
             has_changed
         });
         if is_close { MEASURE_CLOSELY_EVERY } else { MEASURE_EVERY }

@@ -2,15 +2,13 @@
 //!
 //! New values need space on all of them. A copy of the store needs space only where it is written.
 
+use super::contents;
 use super::thresholds::{self, Room};
 use crate::basics::config::Config;
 use crate::basics::error::Error;
 use daemon::VolumeSpace;
 use engine::{Statistics, StoreVolumes};
 use std::path::PathBuf;
-
-/// What a key takes in a fresh store besides its bytes.
-const KEY_OVERHEAD_BYTES: u64 = 256;
 
 /// Where the node writes, and how much it keeps free there.
 #[derive(Clone, Debug)]
@@ -117,9 +115,7 @@ impl Volumes {
     /// Checks that a copy of the store fits. The error names the volume, and says what to do. `usable` returns how many bytes
     /// of a volume the copy may take.
     pub(crate) fn check_copy(&self, store: &Statistics, usable: fn(&Volume) -> u64) -> Result<(), String> {
-        let long_bytes = store.long_value_bytes;
-        let tree_bytes = fresh_bytes(store).saturating_sub(long_bytes / 2 * 3);
-        let tree_bytes = tree_bytes.min(store.disk_bytes.saturating_sub(long_bytes));
+        let (tree_bytes, long_bytes) = (contents::tree_bytes(store), store.long_value_bytes);
         let is_shared = self.tree.device == self.long_values.device;
         let needs = if is_shared { [tree_bytes + long_bytes, 0] } else { [tree_bytes, long_bytes] };
         match self.of_store().into_iter().zip(needs).find(|(volume, needed)| *needed > usable(volume)) {
@@ -130,11 +126,6 @@ impl Volumes {
             None => Ok(()),
         }
     }
-}
-
-/// Approximate bytes that a store's contents would take in a fresh store.
-pub(crate) fn fresh_bytes(store: &Statistics) -> u64 {
-    store.keyspaces.values().map(|it| it.user_bytes / 2 * 3 + it.user_records * KEY_OVERHEAD_BYTES).sum()
 }
 
 #[cfg(test)]

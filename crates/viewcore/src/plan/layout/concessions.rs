@@ -1,10 +1,11 @@
 //! Finds the *concessions*: the goals that a plan can't reach. They are reported to operators.
 
-use super::choice::{Held, Step};
-use super::disks::Disks;
-use super::grouping::OVERLOAD_MAX;
+use super::choice::Step;
+use super::disks::{self, Disks};
 use super::groups::Division;
+use super::needed::Unmet;
 use super::problem::{Life, Problem};
+use super::quotas::OVERLOAD_MAX;
 use std::collections::BTreeMap;
 use types::NodeId;
 
@@ -15,8 +16,10 @@ const UNEVEN_FROM: f64 = 1.25;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Concession {
-    /// Replicas stay on a node that should give them up.
-    Held { node: NodeId, replicas: usize, obstacle: Obstacle },
+    /// Replicas stay on a node that should give them up. New nodes would need a room of `bytes` for them.
+    Held { node: NodeId, replicas: usize, bytes: u64, obstacle: Obstacle },
+    /// P81 (repairs leave room): partitions have too few replicas, and no node has room for another one.
+    Short { partitions: usize, bytes: u64 },
     /// P66 (room): the node's `share` of replicas is more than the number that `fits` on its disk. `weight` is a weight with which the
     /// share would fit, if there is one.
     TooSmall { node: NodeId, fits: u32, share: u32, weight: Option<u32> },
@@ -41,14 +44,18 @@ pub(super) fn find(
     division: &Division,
     disks: &Disks,
     steps: &[Step],
-    held: Vec<Held>,
+    unmet: &[Unmet],
 ) -> Vec<Concession> {
-    let mut counts: BTreeMap<(NodeId, Obstacle), usize> = BTreeMap::new();
-    for Held { place, lacks_room } in held {
-        let obstacle = if lacks_room { Obstacle::Room } else { Obstacle::Zones };
-        *counts.entry((problem.sites[place].id, obstacle)).or_default() += 1;
+    let mut sums: BTreeMap<(Option<NodeId>, Obstacle), (usize, u64)> = BTreeMap::new();
+    for Unmet { partition, leaves, lacks_room } in unmet {
+        let obstacle = if *lacks_room { Obstacle::Room } else { Obstacle::Zones };
+        let (count, bytes) = sums.entry((leaves.map(|place| problem.sites[place].id), obstacle)).or_default();
+        (*count, *bytes) = (*count + 1, bytes.saturating_add(disks::with_headroom(problem.bytes[*partition])));
     }
-    let held = counts.into_iter().map(|((node, obstacle), replicas)| Concession::Held { node, replicas, obstacle });
+    let held = sums.into_iter().map(|((node, obstacle), (count, bytes))| match node {
+        Some(node) => Concession::Held { node, replicas: count, bytes, obstacle },
+        None => Concession::Short { partitions: count, bytes },
+    });
     let mut found = Vec::from_iter(held.chain(too_small(problem, disks)).chain(large_group(problem, division)));
     // While steps remain or a node is dead, these goals may still be reached.
     if steps.is_empty() && problem.sites.iter().all(|site| site.life == Life::Alive) {

@@ -4,9 +4,9 @@
 //! that are linked by partitions are taken for a group.
 
 use super::disks::Disks;
-use super::grouping::{self, Member, Shape};
-use super::homes;
-use super::problem::{Problem, Site};
+use super::problem::{Life, Problem, Site};
+use super::quotas::{self, Member, Shape};
+use super::{grouping, homes};
 use std::collections::BTreeMap;
 use types::{Duty, NodeId};
 
@@ -67,15 +67,19 @@ impl Groups {
 
     /// Brings the groups up to date.
     pub(super) fn divide(&mut self, problem: &Problem, disks: &Disks) -> Division {
-        let limit = |place: usize| match problem.sites[place].duty {
-            Duty::Cordoned => disks.limit(place).min((f64::from(disks.held(place)) * CORDONED_SLACK) as u32 + 1),
-            _ => disks.limit(place),
+        let problem = &self.without_successors(problem, disks);
+        let shares = |limit: &dyn Fn(usize) -> u32| {
+            problem.shares(problem.per_zone(), |place| {
+                let (site, held) = (&problem.sites[place], f64::from(disks.held(place)));
+                let most = if site.duty == Duty::Cordoned { (held * CORDONED_SLACK) as u32 + 1 } else { u32::MAX };
+                (site.weight, limit(place).min(most))
+            })
         };
         let mut division = Division {
             count: 1,
             group_of: problem.sites.iter().map(|site| site.stays().then_some(0)).collect(),
             homes: vec![0; problem.members.len()],
-            shares: problem.shares(problem.per_zone(), |place| (problem.sites[place].weight, limit(place))),
+            shares: shares(&|place| disks.limit(place)),
             weights: problem.sites.iter().map(|site| site.weight).collect(),
         };
         let Some(least) = problem.group_size else {
@@ -90,17 +94,53 @@ impl Groups {
         };
         let places: Vec<usize> = problem.staying().collect();
         let (members, groups) = self.follow(problem, shape, &places, &division.shares);
-        if groups.len() > 1 {
-            for (group, indexes) in groups.iter().enumerate() {
-                for index in indexes {
-                    division.group_of[places[*index]] = Some(group);
-                    division.weights[places[*index]] = (members[*index].share * WEIGHT_PER_REPLICA).round() as u32;
-                }
-            }
-            let quotas = grouping::quotas(&members, shape, &groups);
-            (division.count, division.homes) = (groups.len(), homes::assign(problem, &division.group_of, quotas));
+        if groups.len() <= 1 {
+            return division;
         }
+        let by_weight = shares(&|_| u32::MAX);
+        for (group, indexes) in groups.iter().enumerate() {
+            for place in indexes.iter().map(|index| places[*index]) {
+                division.group_of[place] = Some(group);
+                division.weights[place] = (by_weight[place] * WEIGHT_PER_REPLICA).round() as u32;
+            }
+        }
+        // P66 (room): disks count only if some partition has to change its group anyway. So free space alone starts no move.
+        let unlimited =
+            Vec::from_iter(members.iter().zip(&places).map(|(it, place)| Member { share: by_weight[*place], ..*it }));
+        let homes = |members| homes::assign(problem, &division.group_of, quotas::divide(members, shape, &groups));
+        let is_at_home = |(members, home): (&Vec<usize>, &usize)| {
+            members.iter().all(|place| division.group_of[*place].is_none_or(|group| group == *home))
+        };
+        let settled = Some(homes(&unlimited)).filter(|homes| problem.members.iter().zip(homes).all(is_at_home));
+        (division.count, division.homes) = (groups.len(), settled.unwrap_or_else(|| homes(&members)));
         division
+    }
+
+    /// P82 (relief): a new node waits for a dead node of its zone to be given up, and then takes its place. Until then it gets no share
+    /// and no group, because it would have to pass on what it got. It doesn't wait if a nearly full disk needs relief.
+    fn without_successors(&mut self, problem: &Problem, disks: &Disks) -> Problem {
+        let (sites, mut without) = (&problem.sites, problem.clone());
+        let is_urgent = sites.iter().any(|site| site.life == Life::Alive && site.is_low);
+        let is_new = |place: &usize| {
+            sites[*place].receives()
+                && disks.held(*place) == 0
+                && !self.nodes.iter().flatten().any(|it| *it == sites[*place].id)
+        };
+        let mut new = Vec::from_iter((0..sites.len()).filter(is_new));
+        let is_missed =
+            |place: &usize| disks.held(*place) > 0 && (!sites[*place].stays() || sites[*place].life == Life::Away);
+        let mut missed = Vec::from_iter((0..sites.len()).filter(is_missed).map(|place| sites[place]));
+        missed.sort_by_key(Site::stays);
+        for old in missed {
+            let Some(nth) = new.iter().position(|place| sites[*place].zone == old.zone) else { continue };
+            let successor = &mut without.sites[new.remove(nth)];
+            if !old.stays() {
+                self.nodes.iter_mut().flatten().filter(|node| **node == old.id).for_each(|node| *node = successor.id);
+            } else if !is_urgent {
+                successor.life = Life::Gone;
+            }
+        }
+        without
     }
 
     /// Regroups the nodes if the inputs have changed. Returns the nodes at `places`, and the groups as indexes into that list.

@@ -2,18 +2,18 @@
 //!
 //! | Goal | Kept by |
 //! | --- | --- |
-//! | P64 (zones): any one zone may fail | `choice` checks each step |
-//! | P66 (room): no disk is filled | `disks` limits the shares, and `choice` checks each step |
-//! | P65 (groups): few nodes share partitions | `grouping` forms groups, and `homes` gives each partition one |
-//! | even shares | [`placement`] finds the fewest moves within each group |
+//! | P64 (zones): any one zone may fail | `needed` and `optional` check each step |
+//! | P66 (room): no disk is filled | `disks` limits the shares and each step |
+//! | P65 (groups): few nodes share partitions | `grouping` forms groups, `quotas` and `homes` give them their partitions |
+//! | even shares | [`placement`] suggests the fewest moves within each group |
 //!
-//! [`placement`] only suggests. If a partition needs a step and the suggestion breaks a more important goal, `choice` looks for
-//! another node in the whole cluster. `concessions` reports afterwards which goals were not reached.
+//! A round follows that order. First come the steps that partitions need (`needed`), then those that relieve full disks, and then the
+//! suggestions that harm neither zones nor disks (`optional`). `concessions` reports afterwards which goals were not reached.
 //!
 //! # Why planning ends
 //!
 //! A step that a partition needs removes a defect: a missing replica, one on a leaving node, or one too many in a zone. Any other
-//! step adds no defect. It lies on a shortest path to a goal that stays the same while replicas move, or is an improvement by itself.
+//! step adds no defect and uses no headroom. It frees headroom, lies on a shortest path to even shares, or is an improvement by itself.
 
 mod choice;
 mod concessions;
@@ -21,7 +21,10 @@ mod disks;
 mod grouping;
 mod groups;
 mod homes;
+mod needed;
+mod optional;
 mod problem;
+mod quotas;
 
 pub use choice::Step;
 pub use concessions::{Concession, Obstacle};
@@ -29,6 +32,7 @@ pub use groups::Groups;
 pub use problem::{Life, Problem, Site};
 
 use super::placement::{self, Holder, PlacementStep};
+use choice::Choice;
 use disks::Disks;
 use groups::Division;
 
@@ -67,9 +71,12 @@ pub fn next_round(problem: &Problem, groups: &mut Groups) -> Round {
             suggested[partitions[step.partition as usize]] = Some(step);
         }
     }
-    let (steps, held) = choice::choose(problem, &division, &disks, &suggested);
-    let concessions = concessions::find(problem, &division, &disks, &steps, held);
-    Round { steps, concessions }
+    let mut choice = Choice::new(problem, &division, disks.clone());
+    let mut unmet = needed::take(&mut choice, &suggested);
+    optional::take(&mut choice, &suggested);
+    unmet.retain(|it| !choice.is_busy[it.partition]);
+    let concessions = concessions::find(problem, &division, &disks, &choice.steps, &unmet);
+    Round { steps: choice.steps, concessions }
 }
 
 /// The steps of all rounds, and the goals that are not reached in the end. Leaves `problem` as it is after them.
@@ -92,7 +99,8 @@ fn holders(problem: &Problem, disks: &Disks, division: &Division, group: usize) 
     let holder = |(place, site): (usize, &Site)| {
         let is_outside = division.group_of[place] != Some(group);
         // A full node keeps its replicas, but receives none. Otherwise the suggestions would count on its zone.
-        let is_full = disks.is_full(place) && division.shares[place] + 1e-6 >= disks.held(place).into();
+        let is_full =
+            disks.capacity(place) <= disks.held(place) && division.shares[place] + 1e-6 >= disks.held(place).into();
         Holder {
             zone: site.zone,
             weight: division.weights[place],

@@ -13,10 +13,11 @@ pub struct Site {
     pub weight: u32,
     pub duty: Duty,
     pub life: Life,
-    /// How much more it can store before its disk is nearly full; `None` if it has not reported that.
+    /// How much more it can store before its disk is nearly full, with the space that its engine will reuse. `None` if it has not
+    /// reported that.
     pub room_bytes: Option<u64>,
-    /// The space that deleted data still takes in its store.
-    pub reusable_bytes: u64,
+    /// Whether it takes no new values, whatever its room.
+    pub is_low: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
