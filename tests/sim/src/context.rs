@@ -2,6 +2,7 @@
 
 use crate::crash_trap::CrashTrap;
 use crate::disk::Disk;
+use crate::disk_space::DiskSpace;
 use crate::event_queue::{EventQueue, Micros};
 use crate::events::{FromViewleaders, NodeInput, ProcessEvent, WorldEvent};
 use crate::invariants::Invariants;
@@ -164,6 +165,11 @@ impl Context {
     pub(crate) fn tell(&mut self, node: usize, start: u64, what: FromViewleaders) {
         let what = ProcessEvent::Input(NodeInput::Viewleaders(what));
         self.send(Endpoint::Viewleaders, Endpoint::Node(node), WorldEvent::Process { node, start, what });
+    }
+
+    /// Whether the node's disk is so full that it takes no new values.
+    pub(crate) fn is_low(&self, node: NodeId) -> bool {
+        self.machine_of.get(&node).and_then(|at| self.disks[*at].space.as_ref()).is_some_and(DiskSpace::is_low)
     }
 
     pub(crate) fn between(&mut self, low: Micros, high: Micros) -> Micros {

@@ -6,6 +6,8 @@
 //! The disk also tracks the content of each partition's log, as written and as synced. The invariants use this rather
 //! than the replica's own view.
 
+use crate::disk_space::DiskSpace;
+use crate::event_queue::Micros;
 use crate::random::Random;
 use bytes::Bytes;
 use replcore::{Apply, MalformedRecord, Membership, PersistIndex, PersistRecord, Recovered, Recovery, ReplicaMeta};
@@ -15,6 +17,7 @@ use std::sync::Arc;
 use types::{
     Entry, EntryId, Generation, NodeId, PartitionId, RangeQuery, Record, RecordKey, RecordKind, Seq, Term, View,
 };
+use viewcore::heartbeats::PartitionSize;
 
 /// The content of a partition's log. Keeps entries that the replica has trimmed.
 #[derive(Clone, Debug, Default)]
@@ -98,6 +101,8 @@ pub(crate) struct Disk {
     pub(crate) starts: u64,
     /// The newest view on disk.
     pub(crate) view: Option<Arc<View>>,
+    /// `None` if the disk never fills up.
+    pub(crate) space: Option<DiskSpace>,
     /// Partitions whose data can't be read.
     damaged: BTreeMap<PartitionId, Generation>,
     records: VecDeque<Logged>,
@@ -117,6 +122,7 @@ impl Disk {
             id: None,
             starts: 0,
             view: None,
+            space: None,
             damaged: BTreeMap::new(),
             records: VecDeque::new(),
             first: 0,
@@ -244,6 +250,27 @@ impl Disk {
     /// The data of the partition's current generation.
     pub(crate) fn live_now(&self, partition: PartitionId) -> Option<&PartitionData> {
         self.live(partition, self.logs(partition).written.meta.generation)
+    }
+
+    /// The users' keys of each partition. Of an old generation and its replacement, only the larger one counts.
+    pub(crate) fn sizes(&self) -> Vec<PartitionSize> {
+        let mut sizes = vec![PartitionSize::default(); self.logs.len()];
+        for ((partition, _), kept) in &self.live {
+            let records = || kept.records.iter().filter(|(key, _)| key.kind == RecordKind::User);
+            let bytes = records().map(|(key, record)| (key.name.len() + record.value.len()) as u64).sum();
+            if bytes > sizes[partition.0 as usize].bytes {
+                sizes[partition.0 as usize] = PartitionSize { keys: records().count() as u64, bytes };
+            }
+        }
+        sizes
+    }
+
+    /// Brings [`Disk::space`] up to date.
+    pub(crate) fn measure(&mut self, now: Micros) {
+        if let Some(mut space) = self.space.take() {
+            space.measure(now, self.sizes());
+            self.space = Some(space);
+        }
     }
 
     pub(crate) fn delete(&mut self, partition: PartitionId, generation: Generation) {

@@ -27,6 +27,7 @@ mod context;
 pub mod crash_matrix;
 pub mod crash_trap;
 mod disk;
+mod disk_space;
 mod event_queue;
 mod events;
 mod faults;

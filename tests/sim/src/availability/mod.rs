@@ -17,13 +17,18 @@
 //! | `truth` | P56 (all right): each claim of the verdict holds |
 //! | `memory` | P62 (lasting knowledge): a new leader knows what the last one has said |
 //! | `zones` | P64 (zones): no move gives up the safety of zones, and `status` claims it only if it is there |
+//! | `harm` | where doing nothing would keep serving, the cluster's own action doesn't stop that |
+//! | `relief` | P82 (relief): in the end, new nodes have relieved full [`disks`], and only what doesn't fit waits |
 
+mod disks;
 mod fronts;
+mod harm;
 mod majority;
 mod memory;
 mod moves;
 mod outages;
 mod plan;
+mod relief;
 mod scene;
 mod service;
 mod troubles;
@@ -37,6 +42,7 @@ use crate::plan::Scenario;
 use crate::random::Random;
 use crate::trace::TraceDetail;
 use crate::world::{Report, World};
+use disks::Disks;
 use fronts::Fronts;
 use outages::Outages;
 use plan::Load;
@@ -68,6 +74,8 @@ struct Judges {
     truth: truth::Truth,
     memory: memory::Memory,
     zones: zones::Zones,
+    harm: harm::Harm,
+    relief: relief::Relief,
 }
 
 struct Run {
@@ -75,6 +83,8 @@ struct Run {
     load: Load,
     outages: Outages,
     troubles: Troubles,
+    /// `None` if the disks never fill up.
+    disks: Option<Disks>,
     writers: Writers,
     fronts: Fronts,
     judges: Judges,
@@ -84,16 +94,17 @@ struct Run {
 
 pub(crate) fn run(seed: u64, detail: TraceDetail) -> Report {
     let mut random = Random::new(seed);
-    let (mut plan, load) = plan::draw(&mut random);
+    let (mut plan, mut load) = plan::draw(&mut random);
     plan.without_zone = (seed % 4 == 3).then_some((seed / 4) as usize % plan.nodes);
+    let disks = (seed % 7 == 4).then(|| Disks::draw(&mut random, &mut plan, &mut load));
     let (writers, outages) = (Writers::new(&load, plan.partition_count()), Outages::new(plan.nodes));
     let troubles = Troubles::draw(&mut random);
     let mut world = World::new(random, plan, detail);
-    world.ctx.trace.note(0, &[], || format!("{load:?} {troubles:?}"));
+    world.ctx.trace.note(0, &[], || format!("{load:?} {troubles:?} {disks:?}"));
     world.ctx.after(STEP, WorldEvent::Look);
     let (fronts, judges) = Default::default();
     let mut run =
-        Run { world, load, outages, troubles, writers, fronts, judges, phase: Phase::Filling, phase_began: 0 };
+        Run { world, load, outages, troubles, disks, writers, fronts, judges, phase: Phase::Filling, phase_began: 0 };
     while run.phase != Phase::Over && run.world.ctx.invariants.violation().is_none() {
         match run.world.ctx.next() {
             Some(WorldEvent::Look) => run.step(),
@@ -132,17 +143,22 @@ impl Run {
     fn judge(&mut self) {
         let scene = Scene { world: &self.world, load: &self.load, outages: &self.outages, writers: &self.writers };
         let status = truth::Status::ask(scene);
-        let Judges { service, moves, truth, memory, zones } = &mut self.judges;
+        let Judges { service, moves, truth, memory, zones, harm, .. } = &mut self.judges;
         let findings = [
             ("service", service.look(scene)),
             ("moves", moves.look(scene, status.as_ref())),
             ("truth", truth.look(scene, status.as_ref())),
             ("zones", zones.look(scene, status.as_ref())),
+            ("harm", harm.look(scene)),
             ("memory", memory.look(scene, status.as_ref(), &self.fronts)),
         ];
         let (now, said) = (scene.now(), status.map(|status| status.verdict));
         self.world.ctx.trace.note(now, &[], || format!("status: {said:?}"));
         findings.into_iter().for_each(|(judge, finding)| self.note(judge, finding));
+    }
+
+    fn scene(&self) -> Scene<'_> {
+        Scene { world: &self.world, load: &self.load, outages: &self.outages, writers: &self.writers }
     }
 
     fn note(&mut self, judge: &'static str, finding: Finding) {
@@ -155,19 +171,36 @@ impl Run {
         let now = self.world.ctx.now;
         let lasted = now - self.phase_began;
         let next = match self.phase {
-            Phase::Filling if self.writers.have_filled() => {
+            Phase::Filling
+                if self.writers.have_filled()
+                    && (self.disks.is_none() || disks::have_all_keys(&self.world, &self.load)) =>
+            {
                 set_rate(&mut self.world, self.load.rate);
+                if let Some(disks) = &mut self.disks {
+                    disks.limit(&mut self.world);
+                    self.judges.relief = relief::Relief::before(self.scene());
+                }
                 Phase::Troubled
             }
             Phase::Troubled if lasted < self.world.ctx.plan.busy => {
-                self.troubles.cause(&mut self.world, &mut self.outages, &mut self.fronts, &self.writers);
+                if let Some(disks) = &mut self.disks {
+                    disks.act(lasted, &mut self.world, &mut self.outages, &mut self.writers);
+                }
+                if self.disks.as_ref().is_none_or(|disks| disks.has_troubles) {
+                    self.troubles.cause(&mut self.world, &mut self.outages, &mut self.fronts, &self.writers);
+                }
                 return;
             }
             Phase::Troubled => {
                 self.outages.make_lasting(&mut self.world);
                 Phase::Lasting
             }
-            Phase::Lasting if lasted >= LASTING_MIN && self.is_quiet() => Phase::Over,
+            Phase::Lasting if lasted >= LASTING_MIN && self.is_quiet() => {
+                if let Some(disks) = self.disks.as_ref().filter(|disks| !disks.has_troubles) {
+                    self.note("relief", self.judges.relief.after(self.scene(), disks.story));
+                }
+                Phase::Over
+            }
             phase if lasted > PHASE_MAX => return self.note("moves", Err(format!("the phase {phase:?} never ends"))),
             _ => return,
         };

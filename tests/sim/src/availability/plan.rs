@@ -35,6 +35,8 @@ pub(super) struct PartitionLoad {
     pub(super) value_bytes: usize,
     /// Between two writes.
     pub(super) pause: Micros,
+    /// Out of a thousand writes, once all keys exist.
+    pub(super) delete_permille: u64,
 }
 
 impl PartitionLoad {
@@ -65,10 +67,14 @@ pub(super) fn draw(random: &mut Random) -> (Plan, Load) {
             keys: random.between(40, 640) as usize / (1 + 3 * number as usize),
             value_bytes: LONG_VALUE_BYTES,
             pause: [30, 60, 100, 400][random.index(4)] * MS,
+            delete_permille: 100,
         },
-        false => {
-            PartitionLoad { keys: 2, value_bytes: SHORT_VALUE_BYTES, pause: [300, 1_000, 20_000][random.index(3)] * MS }
-        }
+        false => PartitionLoad {
+            keys: 2,
+            value_bytes: SHORT_VALUE_BYTES,
+            pause: [300, 1_000, 20_000][random.index(3)] * MS,
+            delete_permille: 100,
+        },
     };
     let loads = (0..partitions).map(partition).collect();
     let pair = |_| {

@@ -4,10 +4,12 @@ use super::majority::{has_majority, members};
 use super::outages::Outages;
 use super::plan::Load;
 use super::writers::Writers;
+use crate::disk_space::DiskSpace;
 use crate::event_queue::Micros;
 use crate::world::World;
 use replcore::Replica;
 use types::{Configuration, NodeId, PartitionId};
+use viewcore::heartbeats::PartitionSize;
 
 /// `Err` says what is wrong.
 pub(super) type Finding = Result<(), String>;
@@ -50,6 +52,23 @@ impl<'a> Scene<'a> {
 
     pub(super) fn has_working_majority(self, configuration: &Configuration) -> bool {
         has_majority(configuration, |node| self.works(node))
+    }
+
+    /// Whether a majority works, but too few of these replicas have room for new values.
+    pub(super) fn is_out_of_room(self, configuration: &Configuration) -> bool {
+        self.has_working_majority(configuration)
+            && !has_majority(configuration, |node| self.works(node) && !self.world.ctx.is_low(node))
+    }
+
+    /// `None` if the node's disk never fills up, or is lost.
+    pub(super) fn space(self, node: NodeId) -> Option<&'a DiskSpace> {
+        self.world.ctx.disks[self.machine(node)?].space.as_ref()
+    }
+
+    /// The size of the partition's largest replica. Only disks that can fill up are measured.
+    pub(super) fn size(self, partition: PartitionId) -> PartitionSize {
+        let sizes = self.world.ctx.disks.iter().filter_map(|disk| disk.space.as_ref()?.sizes.get(partition.0 as usize));
+        sizes.copied().max_by_key(|size| size.bytes).unwrap_or_default()
     }
 
     /// Whether the replica lacks entries that another one has trimmed.

@@ -57,11 +57,13 @@ pub(super) struct Truth {
     /// Since when it has said that users notice nothing, and since when its level has not been `bad`.
     calm_since: Option<Micros>,
     harmless_since: Option<Micros>,
+    /// When a partition last refused new values. That is bad without any outage.
+    out_of_room_at: Option<Micros>,
 }
 
 impl Truth {
     pub(super) fn look(&mut self, scene: Scene<'_>, status: Option<&Status>) -> Finding {
-        let Truth { overpromised: before, calm_since, harmless_since } = std::mem::take(self);
+        let Truth { overpromised: before, calm_since, harmless_since, out_of_room_at } = std::mem::take(self);
         let Some(status) = status else { return Ok(()) };
         let (text, claims, now) = (status.text(), status.verdict.claims, scene.now());
         let refute = |what: String| Err(format!("{what}, but status says: {text}"));
@@ -77,7 +79,10 @@ impl Truth {
             return refute(format!("a write to {partition} has waited {} ms", waited / MS));
         }
         let is_long_calm = scene.outages.calm_since().is_some_and(|since| now > since + CALM_AFTER);
-        if status.verdict.level == Level::Bad && is_long_calm {
+        let is_out_of_room = scene.configurations().any(|(_, it)| scene.is_out_of_room(it));
+        self.out_of_room_at = if is_out_of_room { Some(now) } else { out_of_room_at };
+        let has_had_room = self.out_of_room_at.is_none_or(|at| now > at + NOTICE_MAX);
+        if status.verdict.level == Level::Bad && is_long_calm && has_had_room {
             return refute("all nodes have worked for long".into());
         }
         let is_needed = |node: NodeId| scene.configurations().any(|(_, it)| it.names(node));

@@ -2,6 +2,7 @@
 //!
 //! Like the real client, a writer tries again as soon as there is a reason: a refusal, a new term, or a new connection.
 
+use super::majority::has_majority;
 use super::outages::Outages;
 use super::plan::{Load, PartitionLoad};
 use crate::event_queue::{BEGINNING_MS, MS, Micros, SECOND};
@@ -28,6 +29,7 @@ pub(super) struct Writer {
     /// For each of the partitions, a hash tag that belongs to it.
     tags: Vec<String>,
     load: PartitionLoad,
+    /// How many of its keys it has written.
     done: usize,
     next_at: Micros,
     open: Option<Open>,
@@ -52,13 +54,17 @@ impl Writers {
             Writer { partitions, tags, load, done: 0, next_at: 0, open: None, attempts: 0 }
         };
         let single = count.ids().zip(&load.partitions).map(|(partition, load)| writer(vec![partition], *load));
-        let short = PartitionLoad { keys: 1, value_bytes: 8, pause: TRANSACTION_PAUSE };
+        let short = PartitionLoad { keys: 1, value_bytes: 8, pause: TRANSACTION_PAUSE, delete_permille: 0 };
         let several = load.transactions.iter().map(|pair| writer(pair.map(PartitionId).into(), short));
         Writers(single.chain(several).collect())
     }
 
     pub(super) fn have_filled(&self) -> bool {
         self.0.iter().all(|writer| writer.done >= writer.load.keys)
+    }
+
+    pub(super) fn add_keys(&mut self, percent: usize) {
+        self.0.iter_mut().for_each(|writer| writer.load.keys += writer.load.keys * percent / 100);
     }
 
     /// The writers that wait, each with its number, and since when it does.
@@ -91,7 +97,7 @@ impl Writers {
             return;
         }
         world.ctx.counts.answered += 1;
-        writer.done += 1;
+        writer.done = writer.load.keys.min(writer.done + 1);
         writer.next_at = if writer.done < writer.load.keys { 0 } else { open.since + writer.load.pause };
         writer.open = None;
         writer.step(world, outages, client);
@@ -107,6 +113,10 @@ impl Writer {
         let Some(configuration) = world.viewleaders.view().and_then(|view| view.configuration(partition)) else {
             return;
         };
+        // A storage node would refuse the write at once.
+        if self.open.is_none() && !has_majority(configuration, |node| !ctx.is_low(node)) {
+            return;
+        }
         let open = self.open.get_or_insert_with(|| {
             ctx.counts.operations += 1;
             Open { since: ctx.now, attempt: None }
@@ -132,8 +142,11 @@ impl Writer {
                     "{tag}{}",
                     if is_filled { ctx.random.index(self.load.keys) } else { self.done }
                 ));
-                let kind =
-                    if is_filled && ctx.random.chance(100) { MutationKind::Delete } else { MutationKind::Put(value) };
+                let kind = if is_filled && ctx.random.chance(self.load.delete_permille) {
+                    MutationKind::Delete
+                } else {
+                    MutationKind::Put(value)
+                };
                 RequestBody::Mutate {
                     id,
                     stamp,

@@ -2,6 +2,7 @@
 
 use super::Node;
 use crate::context::Context;
+use crate::disk_space::DiskSpace;
 use crate::event_queue::{MS, Micros};
 use crate::events::{FromViewleaders, NodeInput, ProcessEvent, ToViewleaders, WorldEvent};
 use crate::network::Endpoint;
@@ -66,13 +67,19 @@ impl Node {
         let serving = process.replicas.iter().map(|replica| serving(replica, &process.serving)).collect();
         let epoch = ctx.disks[self.machine].view.as_ref().map_or(Epoch(0), |view| view.epoch);
         let report = NodeReport { epoch, is_preferred: self.machine < ctx.plan.preferred, ..NodeReport::default() };
+        // P66 (room).
+        ctx.disks[self.machine].measure(ctx.now);
+        let space = ctx.disks[self.machine].space.as_ref();
+        let report = space.map_or(report, |space| space.add_to(report));
+        let sizes = (0..).map(PartitionId).zip(space.into_iter().flat_map(|space| space.sizes.iter().copied()));
+        let sizes = sizes.filter(|(partition, _)| process.serving.contains_key(partition)).collect();
         let silent_peers = silent_peers(ctx, self.machine, id);
         // P37 (sick servers).
         let troubles =
             Vec::from_iter((self.slow_disk > HANGS_AFTER).then(|| Severity::Disabling.because("its disk hangs")));
         let unreachable_peers = &silent_peers | &unreachable_dead_peers(ctx, self.machine, id);
         let symptoms = Symptoms { troubles, unreachable_peers, ..Symptoms::default() };
-        let heartbeat = Heartbeat { report, serving, silent_peers, symptoms, ..Heartbeat::default() };
+        let heartbeat = Heartbeat { report, serving, sizes, silent_peers, symptoms, ..Heartbeat::default() };
         let what = ToViewleaders::Heartbeat { node: self.machine, start: process.start, id, heartbeat };
         ctx.send(Endpoint::Node(self.machine), Endpoint::Viewleaders, WorldEvent::ToViewleaders(what));
     }
@@ -164,6 +171,7 @@ impl Node {
         let lost = std::mem::replace(&mut ctx.disks[machine], crate::disk::Disk::new(partitions));
         // Continue the start count, so that messages for an earlier start can't reach a later one.
         ctx.disks[machine].starts = lost.starts;
+        ctx.disks[machine].space = lost.space.as_ref().map(|space| DiskSpace::empty(space.model));
         if let Some(id) = lost.id {
             ctx.machine_of.remove(&id);
             ctx.lost.insert(id, lost);
