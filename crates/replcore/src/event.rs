@@ -1,5 +1,6 @@
 //! Events: everything that can happen to a replica.
 
+use crate::delays::Delays;
 use crate::effect::{PersistIndex, RequestHandle};
 use crate::message::{Message, SnapshotId};
 use crate::request_digest::RequestDigest;
@@ -142,6 +143,8 @@ pub enum Event {
     Flush,
     /// A tick of the driver's coarse timer. Needed only while [`Replica::needs_tick`](crate::Replica::needs_tick).
     Tick,
+    /// P78 (slow is not dead): a tick while the lines to some peers are slow.
+    DelayedTick { delays: Delays },
     /// There is a new stream to this peer. Messages sent earlier may be lost.
     PeerUp { peer: NodeId },
     /// The stream to this peer is broken. Messages sent now would be lost.

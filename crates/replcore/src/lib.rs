@@ -42,6 +42,7 @@
 //! | `follower.rs` | how a replica answers a primary |
 //! | `takeover.rs` | how a replica becomes the primary |
 //! | `primary/` | writes, replication, reads, scans, lifetimes, fencing, transactions, snapshots |
+//! | `delays.rs` | how much longer a replica waits on slow lines |
 //! | `early_messages.rs` | keeps messages about transactions until the replica serves |
 //! | `message_check.rs` | which messages a replica may see at all |
 //! | `memory_budget.rs` | what the replicas of a node may keep in memory, and what they give up first |
@@ -62,6 +63,7 @@
 //!   them.
 
 mod change_feed;
+mod delays;
 mod early_messages;
 mod effect;
 mod event;
@@ -100,6 +102,7 @@ mod wal_record;
 mod tests;
 
 pub use change_feed::{ChangedKey, CommittedChanges, FeedError};
+pub use delays::{Delays, RecentDelay};
 pub use effect::{Answer, Apply, Effect, FailedStep, KeyVersion, PersistIndex, RequestHandle};
 pub use event::{Event, Proposal, TransactionProposal};
 pub use gathering::Gathering;

@@ -9,6 +9,7 @@
 //! `membership.rs` changes the role, `follower.rs` answers a primary, and `change_feed.rs` shows watchers what was
 //! committed.
 
+use crate::delays::Delays;
 use crate::early_messages::EarlyMessages;
 use crate::effect::{Answer, Apply, Effect, PersistIndex, RequestHandle};
 use crate::event::Event;
@@ -154,7 +155,8 @@ impl Replica {
                     local.peers_down.push(peer);
                 }
             }
-            Event::Tick => self.on_tick(),
+            Event::Tick => self.on_tick(&Delays::default()),
+            Event::DelayedTick { delays } => self.on_tick(&delays),
             Event::Persisted { through } => self.on_persisted(through),
             Event::WriteMeta => local.persist_meta(),
             Event::Applied { generation, through } => local.data.on_applied(generation, through),
@@ -310,7 +312,7 @@ impl Replica {
         if is_member { self.local.data.take_apply(durable, records_max) } else { Vec::new() }
     }
 
-    fn on_tick(&mut self) {
+    fn on_tick(&mut self, delays: &Delays) {
         self.ticks = self.ticks.wrapping_add(1);
         self.local.early_messages.on_tick(&self.local.settings);
         let is_unnoted = self.local.membership == Membership::OutOfService(None);
@@ -318,12 +320,12 @@ impl Replica {
             self.local.outbox.push(Effect::ReportDamaged);
         }
         if let Role::TakingOver(takeover) = &mut self.role
-            && takeover.on_tick(&mut self.local)
+            && takeover.on_tick(&mut self.local, delays)
         {
             self.start_term();
         }
         if let Role::Primary(primary) = &mut self.role {
-            primary.on_tick(&mut self.local);
+            primary.on_tick(&mut self.local, delays);
         }
     }
 

@@ -3,6 +3,7 @@
 //! A takeover is complete when this node's log contains everything that can have been committed. Then the term begins
 //! (`primary/`).
 
+use crate::delays::Delays;
 use crate::effect::Effect;
 use crate::local_replica::LocalReplica;
 use crate::message::Body;
@@ -173,14 +174,14 @@ impl Takeover {
         }
     }
 
-    pub(crate) fn on_tick(&mut self, local: &mut LocalReplica) -> bool {
+    pub(crate) fn on_tick(&mut self, local: &mut LocalReplica, delays: &Delays) -> bool {
         self.ticks += 1;
-        if self.ticks.is_multiple_of(local.settings.stuck_ticks) {
+        if delays.is_stuck(self.ticks, self.awaited(local), &local.settings) {
             self.report_stuck(local);
         }
         if let Some(fetch) = &mut self.fetch {
             fetch.silent_ticks += 1;
-            if fetch.silent_ticks >= fetch.repeat_ticks {
+            if fetch.silent_ticks >= fetch.repeat_ticks + delays.grace(fetch.from) {
                 fetch.silent_ticks = 0;
                 fetch.repeat_ticks *= 2;
                 fetch.repeated += 1;
@@ -201,15 +202,22 @@ impl Takeover {
         repeats && self.try_adopt(local)
     }
 
+    /// The members that owe an answer.
+    fn awaited<'a>(&'a self, local: &'a LocalReplica) -> impl Iterator<Item = NodeId> + 'a {
+        let members = local.configuration.iter().flat_map(|configuration| members_to_seal(configuration));
+        members.copied().filter(|node| match &self.fetch {
+            Some(fetch) => fetch.from == *node && !fetch.is_trimmed,
+            None => *node != local.node_id && !self.sealed.contains_key(node),
+        })
+    }
+
     /// P19 (failover): names the members that do not answer, or the one that should be primary instead.
     fn report_stuck(&self, local: &mut LocalReplica) {
-        let Some(configuration) = &local.configuration else { return };
+        if local.configuration.is_none() {
+            return;
+        }
         let holder = self.fetch.as_ref().filter(|fetch| fetch.is_trimmed).map(|fetch| fetch.from);
-        let is_silent = |node: &&NodeId| match &self.fetch {
-            Some(fetch) => fetch.from == **node && !fetch.is_trimmed,
-            None => **node != local.node_id && !self.sealed.contains_key(node),
-        };
-        let unreachable = members_to_seal(configuration).iter().filter(is_silent).copied().collect();
+        let unreachable = self.awaited(local).collect();
         let waited_ticks = if holder.is_some() { 0 } else { self.ticks };
         local.outbox.push(Effect::ReportStuck { term: self.term, unreachable, holder, waited_ticks });
     }

@@ -5,6 +5,7 @@
 use super::Primary;
 use super::follower_progress::FollowerProgress;
 use super::snapshot_sender::{ChunkTaken, Outcome, SnapshotSender};
+use crate::delays::Delays;
 use crate::local_replica::LocalReplica;
 use crate::message::SnapshotId;
 use types::{NodeId, Record, RecordKey, Seq};
@@ -103,7 +104,7 @@ impl Primary {
         }
     }
 
-    pub(super) fn tick_fillings(&mut self, local: &mut LocalReplica) {
+    pub(super) fn tick_fillings(&mut self, local: &mut LocalReplica, delays: &Delays) {
         for follower in &mut self.followers {
             let Some(filling) = &mut follower.filling else { continue };
             let snapshot = follower.snapshot.as_ref();
@@ -123,7 +124,7 @@ impl Primary {
                     follower.note_waste(abandoned.pages);
                 }
             } else if let Some(snapshot) = &mut follower.snapshot {
-                snapshot.on_tick(local);
+                snapshot.on_tick(local, delays);
             }
         }
         self.advance_snapshots(local);

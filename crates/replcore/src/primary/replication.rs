@@ -3,6 +3,7 @@
 use super::filling::is_log_overlong;
 use super::follower_progress::{Filling, FollowerProgress, InFlight};
 use super::{Outcome, Primary};
+use crate::delays::Delays;
 use crate::effect::{Answer, Effect};
 use crate::local_replica::LocalReplica;
 use crate::message::Body;
@@ -224,25 +225,26 @@ impl Primary {
         self.replicate(local);
     }
 
-    pub(crate) fn on_tick(&mut self, local: &mut LocalReplica) {
+    pub(crate) fn on_tick(&mut self, local: &mut LocalReplica, delays: &Delays) {
         self.update_held_by_all(local);
-        self.repeat_entries(local);
-        self.check_progress(local);
-        self.repeat_round(local);
-        self.tick_fillings(local);
+        self.repeat_entries(local, delays);
+        self.check_progress(local, delays);
+        self.repeat_round(local, delays);
+        self.tick_fillings(local, delays);
         if self.is_serving {
-            self.tick_transactions(local);
+            self.tick_transactions(local, delays);
         }
         self.replicate(local);
     }
 
     /// Repeats entries that followers have not answered, and tells them what they do not know yet.
-    fn repeat_entries(&mut self, local: &mut LocalReplica) {
+    fn repeat_entries(&mut self, local: &mut LocalReplica, delays: &Delays) {
         let flushed = self.flushed;
         let (committed, held_by_all) = (local.data.committed, local.data.held_by_all);
         for follower in self.followers.iter_mut().filter(|follower| !local.peers_down.contains(&follower.node)) {
             let mut is_probe = false;
-            if follower.snapshot.is_none() && follower.matched < flushed && follower.entries_timer.tick() {
+            let grace = delays.grace(follower.node);
+            if follower.snapshot.is_none() && follower.matched < flushed && follower.entries_timer.tick(grace) {
                 follower.rewind();
                 is_probe = follower.next > flushed;
             }
@@ -264,17 +266,17 @@ impl Primary {
     }
 
     /// Repeats the last round of reads to replicas that have not answered it.
-    fn repeat_round(&mut self, local: &mut LocalReplica) {
+    fn repeat_round(&mut self, local: &mut LocalReplica, delays: &Delays) {
         let Some(round) = self.reads.open_round() else { return };
         for follower in self.followers.iter_mut().filter(|f| f.votes && f.confirmed_round < round) {
-            if local.is_up(follower.node) && follower.round_timer.tick() {
+            if local.is_up(follower.node) && follower.round_timer.tick(delays.grace(follower.node)) {
                 local.outbox.send(follower.node, self.term, Body::Confirm { nonce: round });
             }
         }
     }
 
     /// P19 (failover): reports this primary if something has waited too long.
-    fn check_progress(&mut self, local: &mut LocalReplica) {
+    fn check_progress(&mut self, local: &mut LocalReplica, delays: &Delays) {
         let settings = local.settings;
         let entries_wait = !self.is_serving || local.data.committed < self.flushed;
         self.waiting_ticks = if entries_wait { settings.resend_ticks.min(self.waiting_ticks + 1) } else { 0 };
@@ -284,13 +286,14 @@ impl Primary {
         }
         let waits = entries_wait || self.reads.needs_tick();
         self.stuck_ticks = if waits { self.stuck_ticks + 1 } else { 0 };
-        if self.stuck_ticks > 0 && self.stuck_ticks.is_multiple_of(settings.stuck_ticks) {
-            let open_round = self.reads.open_round();
-            let is_silent = |follower: &&FollowerProgress| {
-                let owes_round = open_round.is_some_and(|round| follower.confirmed_round < round);
-                follower.votes && (follower.matched < self.flushed || owes_round)
-            };
-            let unreachable = self.followers.iter().filter(is_silent).map(|follower| follower.node).collect();
+        let open_round = self.reads.open_round();
+        let is_silent = |follower: &&FollowerProgress| {
+            let owes_round = open_round.is_some_and(|round| follower.confirmed_round < round);
+            follower.votes && (follower.matched < self.flushed || owes_round)
+        };
+        let awaited = self.followers.iter().filter(is_silent).map(|follower| follower.node);
+        if delays.is_stuck(self.stuck_ticks, awaited.clone(), &settings) {
+            let unreachable = awaited.collect();
             local.outbox.push(Effect::ReportStuck {
                 term: self.term,
                 unreachable,

@@ -33,10 +33,10 @@ impl ResendTimer {
         self.interval_ticks > self.first_ticks
     }
 
-    /// Another tick without an answer. Returns whether to repeat the message now.
-    pub(crate) fn tick(&mut self) -> bool {
+    /// Another tick without an answer. Returns whether to repeat the message now. A slow line excuses `grace_ticks` of the wait.
+    pub(crate) fn tick(&mut self, grace_ticks: u32) -> bool {
         self.silent_ticks += 1;
-        let is_due = self.silent_ticks >= self.interval_ticks;
+        let is_due = self.silent_ticks >= self.interval_ticks + grace_ticks;
         if is_due {
             self.silent_ticks = 0;
             self.interval_ticks = (self.interval_ticks * 2).min(self.first_ticks * 16);

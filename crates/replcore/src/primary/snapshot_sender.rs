@@ -17,6 +17,7 @@
 //! answers contain that number.
 
 use super::resend_timer::ResendTimer;
+use crate::delays::Delays;
 use crate::effect::Effect;
 use crate::local_replica::LocalReplica;
 use crate::message::{Body, Chunk, SnapshotId};
@@ -355,8 +356,8 @@ impl SnapshotSender {
     }
 
     /// Repeats one chunk if the receiver has been silent for too long. The answer shows which others are missing.
-    pub(super) fn on_tick(&mut self, local: &mut LocalReplica) {
-        if !local.is_up(self.to) || self.unanswered.is_empty() || !self.timer.tick() {
+    pub(super) fn on_tick(&mut self, local: &mut LocalReplica, delays: &Delays) {
+        if !local.is_up(self.to) || self.unanswered.is_empty() || !self.timer.tick(delays.grace(self.to)) {
             return;
         }
         self.count_repetition();

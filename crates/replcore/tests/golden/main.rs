@@ -73,6 +73,7 @@ scripts![
     scenario_14_late_appended_confirms_no_read,
     scenario_16_returning_learner,
     settled_retries,
+    slow_lines,
     snapshot_follows_writes,
     snapshot_for_a_majority,
     snapshot_late_answers,

@@ -4,6 +4,7 @@ use super::durable_records::DecisionRecord;
 use super::evaluation::{self, EvaluatedPart};
 use super::lock_table::Conflict;
 use super::table::{Attempt, Decided, LockWaiter, OnCommit, Participant};
+use crate::delays::Delays;
 use crate::effect::{Answer, RequestHandle};
 use crate::event::TransactionProposal;
 use crate::local_replica::LocalReplica;
@@ -445,13 +446,14 @@ impl Primary {
 
     // ------------------------------------------------------------------------------------------ time
 
-    pub(super) fn tick_attempts(&mut self, local: &mut LocalReplica) {
+    pub(super) fn tick_attempts(&mut self, local: &mut LocalReplica, delays: &Delays) {
+        let grace = delays.grace_for_a_vote();
         let (mut to_repeat, mut to_give_up) = (Vec::new(), Vec::new());
         for (counter, attempt) in &mut self.transactions.attempts {
             attempt.ticks += 1;
-            if attempt.ticks >= local.settings.stuck_ticks * attempt.time_factor {
+            if attempt.ticks >= local.settings.stuck_ticks * attempt.time_factor + grace {
                 to_give_up.push(*counter);
-            } else if attempt.timer.tick() {
+            } else if attempt.timer.tick(grace) {
                 to_repeat.push(*counter);
             }
         }

@@ -2,6 +2,7 @@
 
 use super::durable_records::{DecisionRecord, PreparedRecord};
 use super::table::{Decided, InDoubt, LockWaiter, OnCommit, Prepared};
+use crate::delays::Delays;
 use crate::effect::{Answer, RequestHandle};
 use crate::local_replica::LocalReplica;
 use crate::primary::Primary;
@@ -96,8 +97,8 @@ impl Primary {
         Ok(())
     }
 
-    pub(crate) fn tick_transactions(&mut self, local: &mut LocalReplica) {
-        self.tick_attempts(local);
+    pub(crate) fn tick_transactions(&mut self, local: &mut LocalReplica, delays: &Delays) {
+        self.tick_attempts(local, delays);
         self.tick_decided(local);
         self.tick_prepared(local);
         self.tick_final_messages(local);

@@ -4,7 +4,7 @@ use super::display::YEAR_2020_MS;
 use super::{Outcome, ScriptedCluster};
 use bytes::Bytes;
 use goldenscript::Context;
-use replcore::{Event, Proposal, RequestDigest, TransactionProposal};
+use replcore::{Delays, Event, Proposal, RequestDigest, TransactionProposal};
 use std::str::FromStr;
 use std::sync::Arc;
 use types::{
@@ -233,11 +233,15 @@ pub(crate) enum Command {
     },
     /// `clock 1 30`: at node 1, it is 30 ms after 2020 began.
     Clock { node: u64, time_ms: u64 },
-    /// `tick 1 4`: four ticks at node 1.
+    /// `tick 1 4`: four ticks at node 1. With `slow=2-3 delay=5`, its lines to these nodes have a delay of five ticks.
     Tick {
         node: u64,
         #[arg(optional)]
         times: u64,
+        #[arg(key)]
+        slow: Option<Numbers>,
+        #[arg(key)]
+        delay: Option<u64>,
     },
     /// `activated 1 5`: the viewleaders have committed the activation of term 5. `activated 1 5 no`: they refuse it.
     Activated {
@@ -523,9 +527,11 @@ impl goldenscript::Runner for ScriptedCluster {
             }
             Command::Crash { node, lose } => return self.crash(*node, *lose),
             Command::Start { node, accepted } => return self.start(*node, *accepted),
-            Command::Tick { node, times } => {
+            Command::Tick { node, times, slow, delay } => {
+                let slow = slow.iter().flat_map(|nodes| &nodes.0);
+                let delays = Delays::new(slow.map(|peer| (NodeId(*peer), delay.unwrap_or(0))), 1);
                 for _ in 0..(*times).max(1) {
-                    self.step(*node, Event::Tick, &mut out)?;
+                    self.step(*node, Event::DelayedTick { delays: delays.clone() }, &mut out)?;
                 }
             }
             Command::PeerUp { node, peer } => self.step(*node, Event::PeerUp { peer: NodeId(*peer) }, &mut out)?,

@@ -1,0 +1,85 @@
+//! P78 (slow is not dead): how much longer a replica waits for peers whose lines are slow.
+//!
+//! A driver measures how long messages take on each line, and keeps that in a [`RecentDelay`]. If any line is slow, it sends
+//! [`Event::DelayedTick`](crate::Event::DelayedTick) in the place of a tick.
+
+use crate::settings::Settings;
+use std::sync::Arc;
+use types::NodeId;
+
+/// A shorter delay ends long before any timer.
+const DELAY_MIN_MS: u64 = 40;
+const DELAY_MAX_MS: u64 = 5_000;
+/// An answer may be late by this many delays: the queue can grow while the question waits in it.
+const MARGIN: u32 = 2;
+/// A stuck primary's grace is at most this many times [`Settings::stuck_ticks`], and a line with a longer delay earns it none. The
+/// primary's own line may be the only slow one.
+const STUCK_TIMES_MAX: u32 = 4;
+
+/// The longest delay that one line has had lately. A message that was queued behind it may still be on its way.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RecentDelay {
+    ms: u64,
+    until_ms: u64,
+}
+
+impl RecentDelay {
+    /// A message and its answer take at least this long at the moment. Times are milliseconds of any clock.
+    pub fn note(&mut self, now_ms: u64, delay_ms: u64) {
+        let ms = delay_ms.min(DELAY_MAX_MS);
+        if ms >= DELAY_MIN_MS && ms >= self.ms(now_ms) {
+            *self = RecentDelay { ms, until_ms: now_ms + u64::from(MARGIN) * ms + 2 * DELAY_MIN_MS };
+        }
+    }
+
+    /// 0 if the line is quick.
+    pub fn ms(self, now_ms: u64) -> u64 {
+        if now_ms < self.until_ms { self.ms } else { 0 }
+    }
+}
+
+/// The peers whose lines are slow but moving, each with its delay in ticks. A silent peer has no delay.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Delays(Arc<[(NodeId, u32)]>);
+
+impl Delays {
+    /// For a driver that ticks every `tick_ms`.
+    pub fn new(delays_ms: impl IntoIterator<Item = (NodeId, u64)>, tick_ms: u64) -> Delays {
+        let in_ticks = |(peer, ms): (NodeId, u64)| (peer, ms.min(DELAY_MAX_MS).div_ceil(tick_ms) as u32);
+        Delays(delays_ms.into_iter().filter(|(_, ms)| *ms > 0).map(in_ticks).collect())
+    }
+
+    /// How many ticks an answer of this peer may be late.
+    pub(crate) fn grace(&self, peer: NodeId) -> u32 {
+        self.0.iter().find(|(slow, _)| *slow == peer).map_or(0, |(_, ticks)| MARGIN * ticks)
+    }
+
+    /// The same for another partition, whose primary may be any peer, and has to ask its own followers.
+    pub(crate) fn grace_for_a_vote(&self) -> u32 {
+        2 * MARGIN * self.0.iter().map(|(_, ticks)| *ticks).max().unwrap_or(0)
+    }
+
+    /// P19 (failover): whether a replica that has waited so long for these peers reports it now.
+    pub(crate) fn is_stuck(&self, ticks: u32, peers: impl Iterator<Item = NodeId>, settings: &Settings) -> bool {
+        let limit = settings.stuck_ticks;
+        let graces = peers.map(|peer| self.grace(peer)).filter(|grace| *grace < MARGIN * STUCK_TIMES_MAX * limit);
+        ticks.is_multiple_of(limit) && ticks >= limit + graces.max().unwrap_or(0).min(STUCK_TIMES_MAX * limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a repetition just as the queue has drained, and against patience that outlasts the queue.
+    #[test]
+    fn a_delay_counts_while_its_messages_may_be_travelling() {
+        let mut delay = RecentDelay::default();
+        delay.note(0, 30);
+        assert_eq!(delay.ms(0), 0);
+        (0..=600).step_by(20).for_each(|now_ms| delay.note(now_ms, 600 - now_ms));
+        assert_eq!([600, 1_200, 1_300].map(|now_ms| delay.ms(now_ms)), [600, 600, 0]);
+        delay.note(2_000, u64::MAX);
+        assert_eq!(delay.ms(2_000), DELAY_MAX_MS);
+    }
+}
