@@ -43,6 +43,7 @@ pub mod command;
 mod concessions;
 mod consistency;
 pub mod coordination;
+pub mod distances;
 pub mod failure_detector;
 pub mod heartbeats;
 pub mod history;

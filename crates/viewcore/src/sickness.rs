@@ -97,6 +97,8 @@ pub struct Symptoms {
     pub write_ms: u32,
     /// It has found damage that is not repaired yet.
     pub is_damaged: bool,
+    /// P79 (far nodes): the round trips to other nodes that have changed since its last heartbeat in this session.
+    pub round_trips_us: Vec<(NodeId, u32)>,
 }
 
 /// What one leader knows about the health of the nodes.

@@ -6,6 +6,7 @@
 //! The look-up of the name, the connection and the TLS handshake each have their own time limit.
 
 use crate::link::Link;
+use crate::meter::Meter;
 use crate::names::{Names, look_up};
 use crate::routes::Routes;
 use futures::future::BoxFuture;
@@ -47,11 +48,20 @@ pub struct Connector {
     routes: Option<Routes>,
     dial: Option<Arc<dyn Dial>>,
     names: Option<Arc<Names>>,
+    meter: Option<Meter>,
 }
 
 impl Connector {
     pub fn new(local_address: Option<IpAddr>, credentials: Credentials) -> Connector {
-        Connector { local_address, credentials, expected: Expected::Server, routes: None, dial: None, names: None }
+        Connector {
+            local_address,
+            credentials,
+            expected: Expected::Server,
+            routes: None,
+            dial: None,
+            names: None,
+            meter: None,
+        }
     }
 
     /// Gets its connections from `dial`.
@@ -66,6 +76,13 @@ impl Connector {
     #[must_use]
     pub fn with_own_names(&self) -> Connector {
         Connector { names: Some(Names::of_system()), ..self.clone() }
+    }
+
+    /// Counts what arrives on its connections.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn metered(&self, meter: Meter) -> Connector {
+        Connector { meter: Some(meter), ..self.clone() }
     }
 
     /// Connects through a relay where `routes` say so.
@@ -131,11 +148,12 @@ impl Connector {
     /// # Errors
     /// If the server can't be reached.
     pub async fn dial(&self, address: &str) -> io::Result<Link> {
-        match (&self.dial, &self.routes) {
-            (Some(dial), _) => dial.dial(address).await,
-            (None, Some(routes)) => Link::routed(routes, address, self.dial_directly(address)).await,
-            (None, None) => self.dial_directly(address).await.map(Link::direct),
-        }
+        let link = match (&self.dial, &self.routes) {
+            (Some(dial), _) => dial.dial(address).await?,
+            (None, Some(routes)) => Link::routed(routes, address, self.dial_directly(address)).await?,
+            (None, None) => Link::direct(self.dial_directly(address).await?),
+        };
+        Ok(link.metered(self.meter.clone()))
     }
 
     /// As [`Connector::dial`], but it follows no [`Routes`], and gives each machine this long to answer.

@@ -1,5 +1,6 @@
 //! An open connection to a server, before any encryption: direct, or through a relay.
 
+use crate::meter::Meter;
 use crate::routes::Routes;
 use crate::tunnel;
 use futures::FutureExt;
@@ -32,16 +33,25 @@ pub struct Link {
     /// Dropped when the first byte arrives.
     unanswered: Option<oneshot::Sender<()>>,
     rerouted: Option<oneshot::Receiver<()>>,
+    meter: Option<Meter>,
 }
 
 impl Link {
     pub(crate) fn direct(stream: TcpStream) -> Link {
-        Link { io: Either::Left(stream), unanswered: None, rerouted: None }
+        Link { io: Either::Left(stream), unanswered: None, rerouted: None, meter: None }
     }
 
     /// For a [`Dial`](crate::connector::Dial).
     pub fn over(stream: impl AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin + 'static) -> Link {
-        Link { io: Either::Right(Box::new(stream)), unanswered: None, rerouted: None }
+        Link { io: Either::Right(Box::new(stream)), unanswered: None, rerouted: None, meter: None }
+    }
+
+    pub(crate) fn metered(self, meter: Option<Meter>) -> Link {
+        #[cfg(unix)]
+        if let (Some(meter), Either::Left(stream)) = (&meter, &self.io) {
+            meter.set_packet_bytes(socket2::SockRef::from(stream).tcp_mss().unwrap_or(0) as usize);
+        }
+        Link { meter, ..self }
     }
 
     /// Where the name has led, if this is a socket.
@@ -72,7 +82,7 @@ impl Link {
             io = opening => io.inspect_err(suspect_unless_refused)?,
             _ = &mut rerouted => return Err(rerouted_error()),
         };
-        Ok(Link { io, unanswered: Some(unanswered), rerouted: Some(rerouted) })
+        Ok(Link { io, unanswered: Some(unanswered), rerouted: Some(rerouted), meter: None })
     }
 
     /// Only reading notices a new way. All users of a connection keep reading while they write.
@@ -101,11 +111,13 @@ impl AsyncRead for Link {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
         match Pin::new(&mut self.io).poll_read(context, buffer) {
             Poll::Pending if self.is_rerouted(context) => Poll::Ready(Err(rerouted_error())),
             Poll::Pending => Poll::Pending,
             ready => {
                 self.unanswered = None;
+                self.meter.iter().for_each(|meter| meter.count(buffer.filled().len() - before));
                 ready
             }
         }

@@ -1,7 +1,7 @@
 //! Counts the bytes that arrive on a connection. On a thin line, that tells a slow message from a silent peer.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -21,6 +21,8 @@ pub struct Meter(Arc<Shared>);
 struct Shared {
     bytes: AtomicU64,
     data: Notify,
+    /// 0: unknown.
+    packet_bytes: AtomicUsize,
 }
 
 impl Meter {
@@ -34,6 +36,15 @@ impl Meter {
 
     pub fn bytes(&self) -> u64 {
         self.0.bytes.load(Ordering::Relaxed)
+    }
+
+    /// How much the largest packet of the connection holds. `None` unless it is a socket that this process has opened.
+    pub fn packet_bytes(&self) -> Option<usize> {
+        Some(self.0.packet_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    pub(crate) fn set_packet_bytes(&self, bytes: usize) {
+        self.0.packet_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Resolves once nothing at all has arrived for this long.

@@ -1,6 +1,7 @@
 //! The state of a cluster, as the leading viewleader reports it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 use types::health::{Program, Task};
 use types::placement::MayFail;
 use types::{ClusterId, Epoch, NodeId, NodeInfo, PartitionId, Term};
@@ -139,6 +140,8 @@ pub struct StatusDetails {
     pub member_zones: BTreeMap<u64, String>,
     /// The group of each storage node, counted from 1. Empty unless there are several groups.
     pub groups: BTreeMap<NodeId, u32>,
+    /// The round trips between storage nodes that share a partition, without queues. Of many, only the shortest and the longest.
+    pub round_trips: BTreeMap<(NodeId, NodeId), Duration>,
 }
 
 impl StatusDetails {
@@ -148,6 +151,11 @@ impl StatusDetails {
             verified_at: nodes().map(|(id, node)| (id, node.verified_at_ms)).filter(|(_, at_ms)| *at_ms != 0).collect(),
             sick: nodes().map(|(id, node)| (id, node.sickness.clone())).filter(|(_, why)| !why.is_empty()).collect(),
             notices: reply.notices.clone(),
+            round_trips: reply
+                .round_trips
+                .iter()
+                .map(|it| ((NodeId(it.from), NodeId(it.to)), Duration::from_micros(it.us.into())))
+                .collect(),
             programs: reply.programs.iter().cloned().map(Into::into).collect(),
             tasks: reply.tasks.iter().cloned().map(Into::into).collect(),
             awaits_reports: reply.awaits_reports,

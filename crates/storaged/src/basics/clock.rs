@@ -5,6 +5,9 @@ use daemon::{AgreedClock, Environment};
 use std::time::Instant;
 use types::Time;
 
+/// How often a shard checks deadlines, and gives a tick to the replicas that ask for one.
+pub(crate) const TICK_MS: u64 = 20;
+
 /// Milliseconds since the node started.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Moment(pub(crate) u64);

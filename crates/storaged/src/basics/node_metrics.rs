@@ -54,6 +54,10 @@ pub(crate) fn show_all(config: &Config) {
     show_gauge("storaged_watches", "Open watches of the partitions that this node leads");
     show_gauge("storaged_epoch", "The epoch of the node's view");
     show_gauge("storaged_viewleader_connected", "1 while the node has a session with a viewleader");
+    describe_gauge!(
+        "storaged_peer_round_trip_seconds",
+        "The round trip to each node that shares a partition with this one"
+    );
     show_gauge("storaged_detours", "Servers that this node reaches only through another server");
     show_histogram("storaged_log_records_per_burst", "Log records that a shard writes together");
     show_counter("storaged_impossible_messages_total", "Messages dropped because no correct node sends them");

@@ -48,10 +48,11 @@ impl Peer for PeerService {
         let outbox = outbox.ok_or_else(|| Status::unavailable(format!("{peer} is not in this node's view yet")))?;
         let from = peers.take_greeting(&outbox, &greeting).map_err(Status::failed_precondition)?;
         connection.iter().for_each(|connection| connection.close_when_silent(SILENCE_MAX));
+        let meter = connection.map(|connection| connection.meter().clone()).unwrap_or_default();
         let outbound = Outbound::attach(outbox.clone());
         let number = outbound.number();
         tokio::spawn(async move {
-            let why = peers.run(&outbox, number, from, inbound).await;
+            let why = peers.run(&outbox, number, from, (inbound, meter)).await;
             if outbox.detach(number) {
                 tracing::info!(%peer, why, "the stream from a peer ended");
                 peers.notify_shards(peer).await;

@@ -4,6 +4,7 @@
 //! - [`supervisor`] keeps a stream to every peer up, and notifies the shards and the viewleader when a stream is down.
 //! - [`silent_peers`] notices peers that don't answer.
 //! - [`probes`] notices peers that clients can't reach.
+//! - [`round_trips`] reports how far other nodes are.
 //! - [`detours`] routes connections around partial network cuts.
 //!
 //! Invariants:
@@ -12,6 +13,7 @@
 
 pub(crate) mod detours;
 mod probes;
+mod round_trips;
 pub(crate) mod silent_peers;
 pub(crate) mod stream;
 pub(crate) mod supervisor;

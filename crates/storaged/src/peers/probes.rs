@@ -2,7 +2,7 @@
 //!
 //! Heartbeats and pings are small, and use connections that are open already. They pass even if a node advertises the wrong
 //! address, a firewall refuses new connections, or its large packets are lost. A probe is a new connection to the advertised
-//! address, with more bytes in each direction than a jumbo frame holds.
+//! address, with more bytes in each direction than one of its packets holds.
 
 use crate::peers::supervisor::PeerStreams;
 use bytes::Bytes;
@@ -17,8 +17,9 @@ use types::witnesses::witnesses_of;
 use types::{ClusterId, Duty, Incarnation, NodeId, View};
 use wire::foreign_servers::for_cluster;
 use wire::v1::peer_client::PeerClient;
-use wire::{Connector, connection, v1};
+use wire::{Connector, Meter, connection, v1};
 
+/// More than a jumbo frame holds.
 static PADDING: [u8; 10 << 10] = [0; _];
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 const PROBE_EVERY: Duration = Duration::from_secs(3);
@@ -95,9 +96,11 @@ fn targets(view: &View, own: NodeId) -> Vec<Target> {
 /// Returns the target if it has answered.
 async fn probe(connector: Connector, cluster: ClusterId, target: Target) -> Option<Target> {
     let (node, _, address) = &target;
-    let channel =
-        connector.expecting(Identity::Node(*node)).connect(&connection::endpoint(address).ok()?).await.ok()?;
-    let probe = v1::PeerProbe { node: node.0, padding: Bytes::from_static(&PADDING) };
+    let meter = Meter::default();
+    let connector = connector.expecting(Identity::Node(*node)).metered(meter.clone());
+    let channel = connector.connect(&connection::endpoint(address).ok()?).await.ok()?;
+    let bytes = meter.packet_bytes().unwrap_or(usize::MAX).min(PADDING.len());
+    let probe = v1::PeerProbe { node: node.0, padding: Bytes::from_static(&PADDING[..bytes]) };
     match PeerClient::new(channel).probe(for_cluster(cluster, Request::new(probe))).await {
         Ok(_) => Some(target),
         // Earlier versions don't know the call.

@@ -5,7 +5,7 @@
 //!
 //! A node also counts as silent if it keeps sending, but says that nothing reaches it.
 //!
-//! Peers that this node doesn't watch are pinged only when their streams fall quiet. If any ping stays unanswered,
+//! Peers that this node doesn't watch are pinged only when their streams fall quiet, or carry much. If any ping stays unanswered,
 //! [`crate::peers::detours`] searches for another route to the peer.
 
 use crate::peers::supervisor::PeerStreams;
@@ -58,6 +58,7 @@ impl PeerStreams {
                 self.reports.hurry.notify_one();
             }
             self.suspect_late_peers();
+            self.outboxes.measure_delays();
             // P30 (agreed time).
             if self.agreed_clock.ask_again(&mut clock_question) != 0 {
                 self.outboxes.all().iter().for_each(|outbox| outbox.ask_clock(clock_question));
@@ -67,7 +68,7 @@ impl PeerStreams {
 
     fn suspect_late_peers(&self) {
         for outbox in self.outboxes.all() {
-            outbox.ping_if_quiet(PING_AFTER, IDLE_PING_AFTER);
+            outbox.ping_if_due(PING_AFTER, IDLE_PING_AFTER);
             if outbox.awaits_pong_for().is_some_and(|waited| waited > PONG_MAX)
                 && let Some(address) = self.address(outbox.peer())
             {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tonic::Streaming;
 use types::{Incarnation, PartitionId};
 use wire::connection::status_text;
-use wire::v1;
+use wire::{Meter, v1};
 
 /// How long the other side may take to greet.
 const GREETING_MAX: Duration = Duration::from_secs(2);
@@ -72,13 +72,13 @@ pub(crate) async fn greeting(inbound: &mut Inbound) -> Result<v1::PeerBatch, Str
     }
 }
 
-/// Runs a stream until it ends, and returns why it ended. `from` is the incarnation in the peer's greeting. `on_batch` sees
-/// each batch before the shards do.
+/// Runs a stream until it ends, and returns why it ended. `from` is the incarnation in the peer's greeting. `meter` belongs to
+/// the stream's connection. `on_batch` sees each batch before the shards do.
 pub(crate) async fn run(
     outbox: &PeerOutbox,
     number: StreamNumber,
     from: Incarnation,
-    mut inbound: Inbound,
+    (mut inbound, meter): (Inbound, Meter),
     shards: &Shards,
     promises: &PromiseCounter,
     on_batch: impl Fn(&v1::PeerBatch),
@@ -91,9 +91,14 @@ pub(crate) async fn run(
     let batches = counter!("storaged_peer_batches_total");
     loop {
         let batch = tokio::select! {
-            batch = inbound.message() => batch,
+            biased;
             () = outbox.drained() => {
                 shards.broadcast(|| ShardInput::PeerStreamChanged(peer)).await;
+                continue;
+            }
+            batch = inbound.message() => batch,
+            () = meter.slow_message() => {
+                outbox.heard_bytes();
                 continue;
             }
         };

@@ -22,9 +22,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use types::limits::MESSAGE_BYTES_MAX;
 use types::{Incarnation, LogMark, NodeId, View};
+use wire::connection::{PATIENT_KEEP_ALIVE_TIMEOUT, SILENCE_MAX};
 use wire::routes::Routes;
 use wire::v1::peer_client::PeerClient;
-use wire::{Backoff, Connector, connection, v1};
+use wire::{Backoff, Connector, Meter, connection, v1};
 
 /// The pauses between attempts to dial.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
@@ -147,8 +148,10 @@ impl PeerStreams {
 
     /// Connects, greets and runs the stream. If the stream came up, returns `Ok` with the reason why it ended.
     async fn dial(&self, outbox: &Arc<PeerOutbox>, address: &str) -> Result<String, NotDialled> {
-        let connector = self.connector.expecting(Identity::Node(outbox.peer()));
+        let meter = Meter::default();
+        let connector = self.connector.expecting(Identity::Node(outbox.peer())).metered(meter.clone());
         let endpoint = connection::endpoint(address).map_err(NotDialled::other)?;
+        let endpoint = endpoint.keep_alive_timeout(PATIENT_KEEP_ALIVE_TIMEOUT);
         let channel = connector.connect(&endpoint).await.map_err(|error| NotDialled {
             refused: connection::is_refused(&error),
             why: connection::root_cause(&error),
@@ -162,9 +165,14 @@ impl PeerStreams {
             let greeting = stream::greeting(&mut inbound).await?;
             Ok::<_, String>((self.take_greeting(outbox, &greeting)?, inbound))
         };
-        let ended = match begun.await {
-            Ok((from, inbound)) => Ok(self.run(outbox, number, from, inbound).await),
-            Err(why) => Err(NotDialled::other(why)),
+        let running = async {
+            let (from, inbound) = begun.await.map_err(NotDialled::other)?;
+            Ok(self.run(outbox, number, from, (inbound, meter.clone())).await)
+        };
+        // P78 (slow is not dead): HTTP/2's own pings wait behind the data.
+        let ended = tokio::select! {
+            ended = running => ended,
+            () = meter.silent_for(SILENCE_MAX) => Ok("the peer is silent".to_owned()),
         };
         outbox.detach(number);
         ended
@@ -196,7 +204,7 @@ impl PeerStreams {
         outbox: &PeerOutbox,
         number: StreamNumber,
         from: Incarnation,
-        inbound: Inbound,
+        inbound: (Inbound, Meter),
     ) -> String {
         self.reports.incidents.trust(outbox.peer());
         tracing::info!(peer = %outbox.peer(), address = self.address(outbox.peer()), "the stream with a peer is up");

@@ -218,6 +218,7 @@ impl NodeRuntime {
         let mut helpers = JoinSet::new();
         helpers.spawn(peers.clone().watch_peers());
         helpers.spawn(peers.clone().probe_peers());
+        helpers.spawn(peers.clone().report_round_trips());
         helpers.spawn(peers.follow_view());
         helpers.spawn(installer.run(events, rewrite_queue));
         helpers.spawn(forwarding);

@@ -18,3 +18,4 @@ mod stale_copies;
 mod start;
 mod state_store;
 mod support;
+mod thin_lines;

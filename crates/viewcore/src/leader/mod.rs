@@ -15,6 +15,7 @@ pub use events::{Effect, Event};
 use crate::backoff::Backoff;
 use crate::cluster_state::ClusterState;
 use crate::command::{Bootstrap, Command};
+use crate::distances::Distances;
 use crate::failure_detector::FailureDetector;
 use crate::heartbeats::Heartbeats;
 use crate::lost_changes::LostChanges;
@@ -81,6 +82,7 @@ pub struct Leader {
     detector: FailureDetector,
     heartbeats: Heartbeats,
     sicknesses: Sicknesses,
+    distances: Distances,
     backoff: Backoff,
     sessions: BTreeSet<NodeId>,
     probing: BTreeSet<NodeId>,
@@ -116,6 +118,7 @@ impl Leader {
             settings,
             heartbeats: Heartbeats::default(),
             sicknesses: Sicknesses::default(),
+            distances: Distances::default(),
             backoff: Backoff::default(),
             sessions: BTreeSet::new(),
             probing: BTreeSet::new(),
@@ -180,6 +183,11 @@ impl Leader {
     /// P37 (sick servers): what the leader knows about the nodes' health.
     pub fn sicknesses(&self) -> &Sicknesses {
         &self.sicknesses
+    }
+
+    /// P79 (far nodes): what the leader knows about the lines between the nodes.
+    pub fn distances(&self) -> &Distances {
+        &self.distances
     }
 
     /// The time since a node was last heard.
@@ -252,6 +260,7 @@ impl Leader {
                 if heartbeat.unanswered_ms <= UNANSWERED_MAX_MS {
                     self.detector.heartbeat(node, silent_peers, now_ms);
                 }
+                self.distances.report(node, &heartbeat.symptoms.round_trips_us, state);
                 self.sicknesses.heartbeat(node, std::mem::take(&mut heartbeat.symptoms), now_ms);
                 self.heartbeats.add(node, heartbeat);
                 // Heartbeats are by far the most frequent events. Only a report of a silent node or of a learner that has caught up is
@@ -307,6 +316,7 @@ impl Leader {
 
     fn tick(&mut self, now_ms: u64, state: &ClusterState, effects: &mut Vec<Effect>) {
         self.heartbeats.tick(now_ms);
+        self.distances.review(state, now_ms);
         self.sicknesses.count_stalls(state, now_ms);
         let answers = |node| self.sessions.contains(&node) && self.detector.answers(node, now_ms);
         self.sicknesses.review(state, answers, now_ms);

@@ -74,7 +74,7 @@ impl Leader {
         // The pause starts again even if nothing has to move: this plan is the most expensive part of a tick.
         self.unrest_ms = now_ms;
         let moves_max = if self.heartbeats.preferred().is_empty() { BALANCE_MOVES_MAX } else { PREFERRED_MOVES_MAX };
-        plan::balance_primaries(state, &self.heartbeats, &avoid, moves_max)
+        plan::balance_primaries(state, &self.heartbeats, &avoid, &self.far(), moves_max)
     }
 
     fn awaits_disks(&self, now_ms: u64, state: &ClusterState, alive: &BTreeSet<NodeId>) -> bool {

@@ -8,7 +8,8 @@
 //! | held back | silent, with so many others that the leader itself may be cut off | stays alive until there is evidence of its death |
 //! | doubtful | held back, or gravely sick | is replaced as primary wherever a majority without doubtful nodes exists |
 //! | avoided | restarts or stalls often, has a nearly full disk, or is gravely sick | hands its primaries to better replicas |
-//! | avoided in rebalancing | avoided, held back, or most witnesses can't reach it | gets no primaries from balancing |
+//! | far | much slower to reach a majority than other replicas, and no preferred primary | loses its primaries in balancing |
+//! | avoided in rebalancing | avoided, far, held back, or most witnesses can't reach it | gets no primaries from balancing |
 //!
 //! - A gone node is dead in the view, and a held-back node is alive. The other states don't depend on the view, but matter only for a
 //!   node that is alive there.
@@ -23,6 +24,7 @@
 
 use super::Leader;
 use crate::cluster_state::ClusterState;
+use crate::distances::Far;
 use std::collections::BTreeSet;
 use types::NodeId;
 
@@ -51,6 +53,33 @@ impl Leader {
         &self.heartbeats.low_space() - &self.sicknesses.grave(now_ms)
     }
 
+    /// P79 (far nodes): the nodes that should lead nothing because of their lines.
+    pub fn far(&self) -> BTreeSet<NodeId> {
+        let is_preferred = |node: &NodeId| self.heartbeats.report(*node).is_some_and(|report| report.is_preferred);
+        self.distances.far().keys().copied().filter(|node| !is_preferred(node)).collect()
+    }
+
+    /// One line for operators about each living node that is far.
+    pub fn far_notices(&self, state: &ClusterState) -> Vec<String> {
+        let relieved = self.far();
+        let notice = |(node, far): (&NodeId, &Far)| {
+            let address = &state.node(*node).filter(|info| info.alive)?.address;
+            if !far.is_current {
+                return relieved.contains(node).then(|| format!("{node} ({address}) is no longer far from other nodes, and leads partitions again within a minute"));
+            }
+            let [reach_ms, best_ms] = [far.reach_us, far.best_reach_us].map(|us| us.div_ceil(1_000));
+            let effect = match relieved.contains(node) {
+                true => "so they lead its partitions",
+                false => "but it is a preferred primary, so writes wait that long",
+            };
+            Some(format!(
+                "{node} ({address}) needs {reach_ms} ms to reach a majority, and other nodes {best_ms} ms, {effect}; unless it is meant \
+                 to be far away, check its network"
+            ))
+        };
+        self.distances.far().iter().filter_map(notice).collect()
+    }
+
     pub(super) fn doubtful(&self, now_ms: u64) -> BTreeSet<NodeId> {
         &self.held_back | &self.sicknesses.grave(now_ms)
     }
@@ -68,6 +97,7 @@ impl Leader {
             .into_iter()
             .chain(self.held_back.iter().copied())
             .chain(self.sicknesses.accused())
+            .chain(self.far())
             .collect()
     }
 }

@@ -62,7 +62,7 @@ impl Leader {
             moving.blocked = stuck.get(&moving.partition).map(|cause| (*cause).to_owned());
         }
         let avoid = self.avoided_in_rebalancing(now_ms);
-        let balance = plan::balance_primaries(state, &self.heartbeats, &avoid, usize::MAX);
+        let balance = plan::balance_primaries(state, &self.heartbeats, &avoid, &self.far(), usize::MAX);
         let handovers = balance.map_or(0, |change| change.placements.len() as u32);
         let moves = Moves {
             handovers,

@@ -23,10 +23,12 @@ const PARTS: u64 = 2520;
 /// If that changed the shares, primaries would move back and forth in a healthy cluster.
 ///
 /// [Preferred](Heartbeats::preferred) nodes share all partitions that any of them can lead. The other nodes share the rest.
+/// P79 (far nodes): a node in `far` keeps only the partitions that no other node can lead.
 pub fn balance_primaries(
     state: &ClusterState,
     heartbeats: &Heartbeats,
     avoid: &BTreeSet<NodeId>,
+    far: &BTreeSet<NodeId>,
     moves_max: usize,
 ) -> Option<Change> {
     let view = state.view()?;
@@ -46,6 +48,8 @@ pub fn balance_primaries(
         let mut places: Vec<usize> = places.filter(could_lead).collect();
         if places.iter().any(|place| is_preferred[*place]) {
             places.retain(|place| is_preferred[*place]);
+        } else if places.iter().any(|place| !far.contains(&ids[*place])) {
+            places.retain(|place| !far.contains(&ids[*place]));
         }
         candidates.push(places);
     }

@@ -254,9 +254,25 @@ impl goldenscript::Runner for World {
                     stuck_followers: list(args.take_key("stuck").unwrap_or_default())?,
                     write_ms: args.take_key("write_ms").map_or(Ok(0), str::parse)?,
                     is_damaged: args.take_key("damaged").is_some(),
+                    round_trips_us: Vec::new(),
                 };
                 args.reject_next()?;
                 self.symptoms.insert(node, symptoms);
+            }
+            // line N N MS: the round trip between two nodes, as the next heartbeats of both say.
+            "line" => {
+                let mut number = || Ok::<u32, Box<dyn Error>>(args.next_pos().ok_or("two nodes and a time")?.parse()?);
+                let (a, b, ms) = (NodeId(number()?.into()), NodeId(number()?.into()), number()?);
+                for (from, to) in [(a, b), (b, a)] {
+                    self.symptoms.entry(from).or_default().round_trips_us.push((to, ms * 1_000));
+                }
+            }
+            // far: the nodes that are far, as operators are told.
+            "far" => {
+                let leader = self.leader.as_ref().ok_or("no leader")?;
+                for notice in leader.far_notices(&self.state) {
+                    let _ = writeln!(out, "{notice}");
+                }
             }
             // crashed N: the node has registered after a crash.
             "crashed" => self.step(Event::Crashed(NodeId(args.next_pos().ok_or("no node")?.parse()?)), &mut out),
@@ -415,6 +431,12 @@ fn registration() {
 #[test]
 fn preferred_primary() {
     run("preferred_primary");
+}
+
+/// P79 (far nodes). Guards against a far node that leads, and against partitions that move back and forth with a line.
+#[test]
+fn far_nodes() {
+    run("far_nodes");
 }
 
 /// Guards against partitions that keep a dead primary, are moved one by one, or all go to the same surviving node.

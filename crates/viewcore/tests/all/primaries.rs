@@ -10,7 +10,7 @@ use viewcore::{ClusterState, Command, Heartbeat, Heartbeats, Step};
 /// Which partitions get another primary to balance the load, and which one.
 fn balanced(state: &ClusterState, heartbeats: &Heartbeats, avoid: &[u64], moves_max: usize) -> Vec<(u32, u64)> {
     let avoid = avoid.iter().copied().map(NodeId).collect();
-    let change = balance_primaries(state, heartbeats, &avoid, moves_max);
+    let change = balance_primaries(state, heartbeats, &avoid, &BTreeSet::new(), moves_max);
     let placements = change.map(|change| change.placements).unwrap_or_default();
     placements.into_iter().map(|(partition, order)| (partition.0, order[0].0)).collect()
 }

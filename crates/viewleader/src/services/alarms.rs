@@ -70,7 +70,7 @@ fn of(name: &str, trouble: &Trouble) -> Trouble {
     severity.because(format!("{name}: {}", trouble.what))
 }
 
-/// P37 (sick servers): sick storage nodes, bad links between nodes, and the troubles that nodes report themselves.
+/// P37 (sick servers): sick storage nodes, bad links between nodes, the troubles that nodes report themselves, and far nodes.
 fn node_troubles(state: &ClusterState, memory: &LeaderMemory) -> Vec<Trouble> {
     let (sicknesses, now_ms) = (memory.leader.sicknesses(), memory.now_ms);
     let name =
@@ -84,7 +84,8 @@ fn node_troubles(state: &ClusterState, memory: &LeaderMemory) -> Vec<Trouble> {
     });
     let own = sicknesses.troubles(now_ms).filter(|(_, trouble)| trouble.severity < Severity::Disabling);
     let own = own.map(|(node, trouble)| of(&name(node), trouble));
-    sick.chain(links).map(|line| Severity::Warning.because(line)).chain(own).collect()
+    let far = memory.leader.far_notices(state).into_iter().map(|line| Severity::Notice.because(line));
+    sick.chain(links).map(|line| Severity::Warning.because(line)).chain(own).chain(far).collect()
 }
 
 fn cluster_alarms(state: &ClusterState, memory: Option<&LeaderMemory>, now_s: u64) -> Vec<String> {

@@ -101,6 +101,12 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
             stuck_followers: heartbeat.stuck_followers.into_iter().take(CLUSTER_NODES_MAX).map(NodeId).collect(),
             write_ms: heartbeat.write_ms,
             is_damaged: heartbeat.damaged,
+            round_trips_us: heartbeat
+                .round_trips
+                .iter()
+                .take(CLUSTER_NODES_MAX)
+                .map(|it| (NodeId(it.to), it.us))
+                .collect(),
         },
         served_for_ms: heartbeat.served_for_ms.into(),
         unanswered_ms: heartbeat.unanswered_ms.into(),

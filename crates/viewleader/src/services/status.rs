@@ -75,6 +75,7 @@ impl LeadersService {
             error: None,
             verdict: Some(verdict_to_wire(&verdict(&facts))),
             traffic: memory.map(traffic).unwrap_or_default(),
+            round_trips: memory.map(|memory| round_trips(&state, memory)).unwrap_or_default(),
             notices,
             programs: programs.into_iter().map(Into::into).collect(),
             tasks: tasks.into_iter().map(Into::into).collect(),
@@ -83,6 +84,16 @@ impl LeadersService {
             may_fail: verdict::may_fail(&facts).name().to_owned(),
         }
     }
+}
+
+/// P79 (far nodes): the shortest line, and the longest ones.
+fn round_trips(state: &ClusterState, memory: &LeaderMemory) -> Vec<v1::RoundTrip> {
+    const LONGEST_MAX: usize = 100;
+    let mut lines = memory.leader.distances().lines_us(state);
+    if lines.len() > 1 + LONGEST_MAX {
+        lines.drain(1..lines.len() - LONGEST_MAX);
+    }
+    lines.into_iter().map(|(us, from, to)| v1::RoundTrip { from: from.0, to: to.0, us }).collect()
 }
 
 fn nodes(

@@ -108,6 +108,7 @@ impl Session {
             estimated_bytes: storage.contents.map(|contents| contents.estimated_bytes),
             preferred_primary: self.description.preferred_primary,
             served_for_ms: self.reports.serving.served_for_ms(),
+            round_trips: self.reports.round_trips.take(),
             traffic: self.reports.requests.take(),
             silent_peers: nodes_to_wire(&*self.reports.silent_peers.borrow()),
             trust_generation: self.certificate.generation(),

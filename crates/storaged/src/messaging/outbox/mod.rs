@@ -3,6 +3,7 @@
 //! Shards add messages without waiting. The stream sends everything that waits as one batch.
 
 pub(crate) mod client;
+mod line;
 pub(crate) mod peer;
 pub(crate) mod peer_batch;
 pub(crate) mod responses;

@@ -3,11 +3,14 @@
 //! Messages are dropped while no stream is up, and when too many bytes wait. Replicas repeat messages that get no answer. A new
 //! [`DeliveryPeriod`] tells them to do so at once.
 
+use super::line::Line;
+use crate::basics::clock::TICK_MS;
 use crate::messaging::codec::replication::wire_bytes;
 use crate::messaging::log_position::LogPosition;
 use bytes::Bytes;
 use daemon::KnownMarks;
 use dispatcher::memory::{Held, PEERS};
+use replcore::Delays;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::{Context, Poll, Waker};
@@ -67,14 +70,13 @@ struct State {
     /// P30 (agreed time): the question for the peer's time, and the answer to its question, that the next batch carries.
     clock_question: u64,
     clock_answer: Option<v1::ClockAnswer>,
-    /// When the oldest unanswered ping was requested.
-    pinged: Option<Instant>,
+    /// P78 (slow is not dead): the peer should get a batch, even an empty one, because it is still sending a long one.
+    shows_receiving: bool,
     /// Messages were sent since the last ping.
     was_used: bool,
-    /// When the peer last sent something.
-    heard: Option<Instant>,
-    /// When the link last worked in both directions. `None` if the peer has never answered a ping: earlier versions don't.
-    answered: Option<Instant>,
+    line: Line,
+    /// Since when `messages` has not been empty.
+    waiting_since: Option<Instant>,
     messages: Vec<v1::PeerMessage>,
     bytes: usize,
     memory: Option<Held>,
@@ -85,8 +87,13 @@ struct State {
 }
 
 impl State {
+    fn waited(&self, now: Instant) -> Duration {
+        self.waiting_since.map_or(Duration::ZERO, |since| now - since)
+    }
+
     fn set_bytes(&mut self, bytes: usize) {
         self.bytes = bytes;
+        self.waiting_since = (bytes > 0).then(|| self.waiting_since.unwrap_or_else(Instant::now));
         self.memory.get_or_insert_with(|| PEERS.take(0)).set(bytes);
     }
 }
@@ -166,7 +173,7 @@ impl PeerOutbox {
         }
         state.up = true;
         state.periods += 1;
-        (state.heard, state.pinged) = (Some(Instant::now()), None);
+        state.line.open(Instant::now());
         state.incarnation = incarnation;
         // A question for the time may be waiting.
         let writer = state.writer.take();
@@ -199,22 +206,26 @@ impl PeerOutbox {
 
     /// Records a batch from the peer. A ping is answered at once.
     pub(crate) fn heard(&self, batch: &v1::PeerBatch) {
-        let (mut state, now) = (self.lock(), Instant::now());
-        state.heard = Some(now);
-        if state.answered.is_some() || batch.pong {
-            // P19 (failover): a peer that sends, but receives nothing, is of no more use than a dead one.
-            let heard_ago = Duration::from_millis(batch.heard_ago_ms.into());
-            state.answered = state.answered.max(now.checked_sub(heard_ago));
-        }
-        if batch.pong {
-            state.pinged = None;
-        }
+        let bytes = batch.messages.iter().map(wire_bytes).sum();
+        let mut state = self.lock();
+        state.line.count(bytes);
+        state.line.on_batch(Instant::now(), batch);
         if batch.ping {
             state.pong = true;
             let writer = state.writer.take();
             drop(state);
             wake(writer);
         }
+    }
+
+    /// P78 (slow is not dead): a part of a long batch has arrived. The peer is told, because its pings wait behind that batch.
+    pub(crate) fn heard_bytes(&self) {
+        let mut state = self.lock();
+        state.line.on_bytes(Instant::now());
+        state.shows_receiving = true;
+        let writer = state.writer.take();
+        drop(state);
+        wake(writer);
     }
 
     /// Asks the peer to answer at once.
@@ -225,7 +236,7 @@ impl PeerOutbox {
                 return;
             }
             (state.ping, state.was_used) = (true, false);
-            state.pinged.get_or_insert_with(Instant::now);
+            state.line.on_ping(Instant::now());
             state.writer.take()
         };
         wake(writer);
@@ -249,25 +260,38 @@ impl PeerOutbox {
         wake(writer);
     }
 
-    /// Pings once if the peer has sent nothing for a while: for `in_use` if messages were sent to it, otherwise for `idle`.
-    pub(crate) fn ping_if_quiet(&self, in_use: Duration, idle: Duration) {
+    /// Pings once if much data has crossed the line, or if the peer has sent nothing for a while: for `in_use` if messages were sent
+    /// to it, otherwise for `idle`.
+    pub(crate) fn ping_if_due(&self, in_use: Duration, idle: Duration) {
         let state = self.lock();
-        let quiet_max = if state.was_used { in_use } else { idle };
-        if state.pinged.is_none() && state.heard.is_some_and(|heard| heard.elapsed() > quiet_max) {
+        if state.line.wants_ping(Instant::now(), if state.was_used { in_use } else { idle }) {
             drop(state);
             self.ping();
         }
     }
 
-    /// For how long a ping on the current stream has had no answer.
+    /// See [`Line::awaits_pong_for`]. `None` while no stream is up.
     pub(crate) fn awaits_pong_for(&self) -> Option<Duration> {
         let state = self.lock();
-        state.pinged.filter(|_| state.up).map(|pinged| pinged.elapsed())
+        state.line.awaits_pong_for(Instant::now()).filter(|_| state.up)
     }
 
-    /// The time since the link last worked in both directions. `None` if the peer has never answered a ping.
+    /// See [`Line::silence`].
     pub(crate) fn silence(&self) -> Option<Duration> {
-        self.lock().answered.map(|answered| answered.elapsed())
+        self.lock().line.silence(Instant::now())
+    }
+
+    /// See [`Line::delay_ms`].
+    pub(crate) fn delay_ms(&self) -> u64 {
+        let (mut state, now) = (self.lock(), Instant::now());
+        let waited = state.waited(now);
+        state.line.note_wait(now, waited);
+        state.line.delay_ms(now)
+    }
+
+    /// See [`Line::round_trip`].
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        self.lock().line.round_trip()
     }
 
     /// `None` while no stream is up.
@@ -292,14 +316,17 @@ impl PeerOutbox {
             return Poll::Ready(Some(v1::PeerBatch {
                 confirmed,
                 redis_port: self.sender.redis_port.map_or(0, u32::from),
-                ..self.batch(&mut state, Incarnation(0), Vec::new())
+                ..self.batch(&mut state, Instant::now(), Incarnation(0), Vec::new())
             }));
         }
         let compares_clocks = state.up && (state.clock_question != 0 || state.clock_answer.is_some());
-        if state.messages.is_empty() && !state.ping && !state.pong && !compares_clocks {
+        let shows_receiving = std::mem::take(&mut state.shows_receiving) && state.up;
+        if state.messages.is_empty() && !state.ping && !state.pong && !compares_clocks && !shows_receiving {
             state.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
+        let (now, bytes_before) = (Instant::now(), state.bytes);
+        let waited_ms = millis(state.waited(now));
         let mut bytes = 0;
         let fitting = state.messages.iter().take_while(|message| {
             let before = bytes;
@@ -321,11 +348,21 @@ impl PeerOutbox {
             state.set_bytes(left);
             messages
         };
-        let incarnation = state.incarnation;
-        Poll::Ready(Some(self.batch(&mut state, incarnation, messages)))
+        let (incarnation, sent_bytes) = (state.incarnation, bytes_before - state.bytes);
+        state.line.count(sent_bytes);
+        Poll::Ready(Some(v1::PeerBatch { waited_ms, ..self.batch(&mut state, now, incarnation, messages) }))
     }
 
-    fn batch(&self, state: &mut State, to_incarnation: Incarnation, messages: Vec<v1::PeerMessage>) -> v1::PeerBatch {
+    fn batch(
+        &self,
+        state: &mut State,
+        now: Instant,
+        to_incarnation: Incarnation,
+        messages: Vec<v1::PeerMessage>,
+    ) -> v1::PeerBatch {
+        if state.clock_question != 0 {
+            state.line.on_question(now, state.clock_question);
+        }
         v1::PeerBatch {
             cluster: self.sender.cluster.clone(),
             from_node: self.sender.node.0,
@@ -340,7 +377,8 @@ impl PeerOutbox {
             redis_port: 0,
             clock_question: std::mem::take(&mut state.clock_question),
             clock_answer: state.clock_answer.take(),
-            heard_ago_ms: state.heard.map_or(0, |heard| heard.elapsed().as_millis().try_into().unwrap_or(u32::MAX)),
+            heard_ago_ms: state.line.heard_ago(now).map_or(0, millis),
+            waited_ms: 0,
         }
     }
 
@@ -372,24 +410,41 @@ impl PeerOutbox {
 
 /// The outboxes of all other nodes in the view.
 #[derive(Debug, Default)]
-pub(crate) struct PeerOutboxes(RwLock<BTreeMap<NodeId, Arc<PeerOutbox>>>);
+pub(crate) struct PeerOutboxes {
+    outboxes: RwLock<BTreeMap<NodeId, Arc<PeerOutbox>>>,
+    delays: RwLock<Delays>,
+}
 
 impl PeerOutboxes {
+    /// P78 (slow is not dead): the lines that were slow at the last [`PeerOutboxes::measure_delays`].
+    pub(crate) fn delays(&self) -> Delays {
+        self.delays.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn measure_delays(&self) {
+        let delays = Delays::new(self.all().iter().map(|outbox| (outbox.peer, outbox.delay_ms())), TICK_MS);
+        *self.delays.write().unwrap_or_else(PoisonError::into_inner) = delays;
+    }
+
     pub(crate) fn all(&self) -> Vec<Arc<PeerOutbox>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.outboxes.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
     pub(crate) fn get(&self, peer: NodeId) -> Option<Arc<PeerOutbox>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned()
+        self.outboxes.read().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned()
     }
 
     pub(crate) fn insert(&self, outbox: Arc<PeerOutbox>) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(outbox.peer(), outbox);
+        self.outboxes.write().unwrap_or_else(PoisonError::into_inner).insert(outbox.peer(), outbox);
     }
 
     pub(crate) fn remove(&self, peer: NodeId) -> Option<Arc<PeerOutbox>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&peer)
+        self.outboxes.write().unwrap_or_else(PoisonError::into_inner).remove(&peer)
     }
+}
+
+fn millis(duration: Duration) -> u32 {
+    duration.as_millis().try_into().unwrap_or(u32::MAX)
 }
 
 fn wake(writer: Option<Waker>) {
@@ -401,6 +456,7 @@ fn wake(writer: Option<Waker>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use futures::future::poll_fn;
     use wire::v1::peer_message::Body;
 
@@ -482,21 +538,24 @@ mod tests {
         assert!(one.silence().is_some());
     }
 
-    /// Guards P19 (failover) against a node that counts as healthy because it keeps sending, although it receives nothing.
+    /// Guards P19 (failover) and P78 (slow is not dead) against batches that don't say what their sender has heard, and against a
+    /// receiver that stays silent during a long batch.
     #[tokio::test]
-    async fn a_peer_that_hears_nothing_is_silent() {
-        let (hearing, deaf) = (outbox(), outbox());
-        let stream = deaf.attach();
-        deaf.open(stream, Incarnation(1));
-        let (long, pong) = (Duration::from_secs(5), v1::PeerBatch { pong: true, ..Default::default() });
-        let long_ago = Instant::now().checked_sub(long);
-        let empty_batch = || deaf.batch(&mut deaf.lock(), Incarnation(1), Vec::new());
-        (hearing.lock().answered, deaf.lock().heard) = (long_ago, long_ago);
-        hearing.heard(&empty_batch());
-        assert!(hearing.silence() >= Some(long / 2));
-        deaf.heard(&pong);
-        hearing.heard(&empty_batch());
-        assert!(hearing.silence() < Some(long / 2));
+    async fn a_batch_says_when_its_sender_last_received_something() {
+        let outbox = outbox();
+        let stream = outbox.attach();
+        next(&outbox, stream).await.unwrap();
+        outbox.open(stream, Incarnation(1));
+        let long_ago = Instant::now().checked_sub(Duration::from_secs(5)).unwrap();
+        outbox.lock().line.open(long_ago);
+        outbox.send(&mut vec![message(1, 1)]);
+        outbox.lock().waiting_since = Some(long_ago);
+        let batch = next(&outbox, stream).await.unwrap();
+        assert!(batch.heard_ago_ms >= 5_000 && batch.waited_ms >= 5_000);
+        assert_eq!(next(&outbox, stream).now_or_never(), None);
+        outbox.heard_bytes();
+        let batch = next(&outbox, stream).now_or_never().unwrap().unwrap();
+        assert!(batch.heard_ago_ms < 2_500 && batch.waited_ms == 0);
     }
 
     /// Guards against an outbox that grows without limit, and against replicas that are never told to repeat messages.

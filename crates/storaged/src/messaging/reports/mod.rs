@@ -7,6 +7,7 @@ pub(crate) mod doubts;
 pub(crate) mod incidents;
 pub(crate) mod leases;
 pub(crate) mod request_counts;
+pub(crate) mod round_trips;
 pub(crate) mod serving;
 
 use std::collections::BTreeSet;
@@ -24,6 +25,7 @@ pub(crate) struct Reports {
     pub(crate) leases: leases::Leases,
     pub(crate) doubts: doubts::Doubts,
     pub(crate) requests: request_counts::RequestCounts,
+    pub(crate) round_trips: round_trips::RoundTrips,
     /// P19 (failover): the watched nodes that don't answer pings.
     pub(crate) silent_peers: watch::Sender<BTreeSet<NodeId>>,
     /// P37 (sick servers): the watched nodes that don't answer probes.
@@ -41,6 +43,7 @@ impl Reports {
             leases: Default::default(),
             doubts: Default::default(),
             requests: Default::default(),
+            round_trips: Default::default(),
             silent_peers: Default::default(),
             unreachable_peers: Default::default(),
             write_ms: AtomicU32::new(0),
@@ -53,6 +56,7 @@ impl Reports {
         self.serving.send_again();
         self.incidents.send_again();
         self.leases.send_again();
+        self.round_trips.send_again();
     }
 }
 

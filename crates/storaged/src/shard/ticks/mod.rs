@@ -5,10 +5,10 @@
 pub(super) mod state;
 
 use super::worker::Shard;
+use crate::basics::clock::TICK_MS;
 use crate::messaging::reports::doubts::DOUBTS_MAX;
 use crate::messaging::reports::serving::Followers;
 use replcore::{DoubtStage, Event, InDoubt};
-use state::TICK_MS;
 use types::PartitionId;
 
 /// The number of ticks between two reports of followers that are behind, and of transactions in doubt.
@@ -28,8 +28,9 @@ impl Shard {
         }
         (self.ticker.last, self.ticker.count) = (self.now, self.ticker.count + 1);
         let ticking = std::mem::take(&mut self.ticker.slots);
+        let delays = self.context.peers.delays();
         for slot in &ticking {
-            self.step(*slot, Event::Tick);
+            self.step(*slot, Event::DelayedTick { delays: delays.clone() });
         }
         let report = self.ticker.count.is_multiple_of(REPORT_EVERY_TICKS);
         if report {

@@ -1,10 +1,8 @@
 //! When a shard ticks, and which of its replicas want ticks.
 
 use crate::basics::clock::Moment;
+pub(in crate::shard) use crate::basics::clock::TICK_MS;
 use crate::shard::hosted_replica::HostedReplica;
-
-/// How often deadlines are checked, and replicas that ask for ticks get one.
-pub(in crate::shard) const TICK_MS: u64 = 20;
 
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Ticker {

@@ -58,7 +58,7 @@ fn wrong(what: String, advice: impl Into<String>) -> Finding {
     Finding { what, advice: advice.into(), is_wrong: true }
 }
 
-fn note(what: String, advice: impl Into<String>) -> Finding {
+pub(super) fn note(what: String, advice: impl Into<String>) -> Finding {
     Finding { what, advice: advice.into(), is_wrong: false }
 }
 

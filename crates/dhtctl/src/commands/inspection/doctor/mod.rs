@@ -3,6 +3,7 @@
 //! This file collects the facts and prints the results; [`checks`] judges.
 
 mod checks;
+mod round_trips;
 
 use crate::connection::admin::Admin;
 use crate::connection::client_errors::to_failure;
@@ -10,24 +11,24 @@ use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output;
 use crate::terminal::progress::Progress;
 use checks::{Check, Facts, Server};
-use client::{ClusterStatus, Leaders};
+use client::{ClusterStatus, Leaders, StatusDetails};
 use daemon::{Exit, Failure};
 use futures::future::join_all;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(crate) const HELP: &str = "Checks whether every server answers, whether all partitions have a majority, whether there are enough of them, detours around network cuts, the \
-    clocks, free disk space, space that a compaction would give back, how fast the disks are, versions, certificates, and the limit on open files. It changes nothing.\n\n\
+pub(crate) const HELP: &str = "Checks whether every server answers, whether all partitions have a majority, whether there are enough of them, detours around network cuts, \
+    the round trips between nodes, the clocks, free disk space, space that a compaction would give back, how fast the disks are, versions, certificates, and the limit on open files. It changes nothing.\n\n\
     The exit code is 0 if nothing is wrong, and 1 if something needs your attention. Remarks, which begin with \"note\", don't \
     count. In a cluster with users, the doctor needs the permission operate.";
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
     let progress = Progress::of_servers();
     let leaders = globals.leaders(flags)?;
-    let (status, notices) = match Admin::new(globals, flags)?.status_in_detail().await {
-        Ok((status, details)) => (Ok(status), details.notices),
-        Err(failure) => (Err(failure), Vec::new()),
+    let (status, details) = match Admin::new(globals, flags)?.status_in_detail().await {
+        Ok((status, details)) => (Ok(status), details),
+        Err(failure) => (Err(failure), StatusDetails::default()),
     };
     let addresses = match &status {
         Ok(status) => of_status(status),
@@ -50,8 +51,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
     let stores = join_all(nodes.map(store)).await.into_iter().flatten().collect();
     drop(progress);
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let checks =
-        checks::all(&Facts { status: status.map_err(|failure| failure.message), notices, servers, stores, now_s });
+    let status = status.map_err(|failure| failure.message);
+    let mut checks = checks::all(&Facts { status, notices: details.notices, servers, stores, now_s });
+    checks.push(round_trips::check(&details.round_trips));
     let healthy = checks.iter().all(Check::is_passed);
     output::print(
         globals.output,
