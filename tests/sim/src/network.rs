@@ -6,6 +6,7 @@
 use crate::event_queue::{MS, Micros};
 use crate::plan::LinkQuality;
 use crate::random::Random;
+use replcore::RecentDelay;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One end of a link.
@@ -28,6 +29,13 @@ pub(crate) struct Network {
     busy_until: BTreeMap<(Endpoint, Endpoint), Micros>,
     /// Links to these receivers have so many times less bandwidth.
     narrowed: BTreeMap<Endpoint, u64>,
+    /// A value of this size takes this long on all links between nodes. Short messages stay quick: they are not scaled down as values are.
+    thin: Option<(usize, Micros)>,
+    thin_values: u64,
+    /// A machine that is, or was, far from the others, and its extra delay in each direction.
+    far: Option<(usize, Micros)>,
+    /// P78 (slow is not dead): what a node's pings would show about the line to each peer.
+    slow: BTreeMap<(Endpoint, Endpoint), RecentDelay>,
 }
 
 /// A message that would have to wait longer for its link is dropped, as by a full queue.
@@ -42,8 +50,19 @@ impl Network {
             straggle_permille: between_nodes.straggle_permille.min(20),
             ..between_nodes
         };
-        let (lagging, busy_until, narrowed) = Default::default();
-        Network { between_nodes, streams, cut: BTreeSet::new(), lagging, busy_until, narrowed }
+        let (cut, lagging, busy_until, narrowed, slow) = Default::default();
+        Network {
+            between_nodes,
+            streams,
+            cut,
+            lagging,
+            busy_until,
+            narrowed,
+            thin: None,
+            thin_values: 0,
+            far: None,
+            slow,
+        }
     }
 
     /// The delay of a message on a link with this bandwidth. `None` if it is lost.
@@ -59,9 +78,54 @@ impl Network {
             return None;
         }
         let narrowed = self.narrowed.get(&link.1).copied().unwrap_or(1);
-        let sent_after = backlog + bytes as u64 * narrowed * 1_000 * MS / bandwidth;
+        let (values, value_takes) =
+            self.thin.map_or((0, 0), |(value_bytes, takes)| ((bytes / value_bytes) as u64, takes));
+        self.thin_values += values;
+        let sent_after = backlog + values * value_takes + bytes as u64 * narrowed * 1_000 * MS / bandwidth;
         self.busy_until.insert(link, now + sent_after);
-        Some(sent_after + self.between_nodes.delay_max)
+        let (back, distance) = ((link.1, link.0), self.distance(link));
+        if sent_after + distance > MS {
+            let round_trip_ms = (sent_after + self.backlog(now, back) + 2 * distance) / MS;
+            [link, back].into_iter().for_each(|it| self.slow.entry(it).or_default().note(now / MS, round_trip_ms));
+        }
+        Some(sent_after + distance + self.between_nodes.delay_max)
+    }
+
+    /// The machines whose lines to this one are slow and not cut, each with its delay in milliseconds.
+    pub(crate) fn slow_peers(&self, now: Micros, machine: usize) -> impl Iterator<Item = (usize, u64)> {
+        let here = Endpoint::Node(machine);
+        let lines = self.slow.range((here, Endpoint::Node(0))..(here, Endpoint::Viewleaders));
+        lines.filter_map(move |((_, there), delay)| match (*there, delay.ms(now / MS)) {
+            (Endpoint::Node(peer), ms @ 1..) if !self.is_cut(here, *there) && !self.is_cut(*there, here) => {
+                Some((peer, ms))
+            }
+            _ => None,
+        })
+    }
+
+    /// From now on, a value of this size takes this long on each link between nodes. `None` ends that.
+    pub(crate) fn thin_out(&mut self, value: Option<(usize, Micros)>) {
+        self.thin = value;
+    }
+
+    /// How many values have crossed thin links.
+    pub(crate) fn thin_values(&self) -> u64 {
+        self.thin_values
+    }
+
+    /// From now on, messages between this machine and other nodes take this much longer.
+    pub(crate) fn move_away(&mut self, machine: usize, one_way: Micros) {
+        self.far = Some((machine, one_way));
+    }
+
+    /// Whether any machine has been moved away.
+    pub(crate) fn has_distances(&self) -> bool {
+        self.far.is_some()
+    }
+
+    /// The extra delay of a link between two nodes.
+    pub(crate) fn distance(&self, (from, to): (Endpoint, Endpoint)) -> Micros {
+        self.far.filter(|(machine, _)| [from, to].contains(&Endpoint::Node(*machine))).map_or(0, |(_, one_way)| one_way)
     }
 
     /// For how long the link is busy with earlier messages.

@@ -15,7 +15,7 @@ use viewcore::leader::{Effect, Event, Leader, LeaderSettings};
 use viewcore::notes::{Moment, Notes};
 use viewcore::tasks::{Programs, Roster};
 use viewcore::verdict::Survey;
-use viewcore::{Bootstrap, ClusterState, Command, Done, Step};
+use viewcore::{Bootstrap, Cause, ClusterState, Command, Done, Step};
 
 const TICK_EVERY: Micros = 50 * MS;
 /// P62 (lasting knowledge): how often the leader takes notes, and how many of the last ones the next leader may have missed.
@@ -36,6 +36,8 @@ pub(crate) struct Viewleaders {
     programs: Programs,
     /// The latest notes, the newest first.
     notes: VecDeque<Notes>,
+    /// How many changes were proposed to replace primaries that have failed.
+    failovers: u64,
 }
 
 impl Viewleaders {
@@ -59,7 +61,12 @@ impl Viewleaders {
             ahead_ms: 0,
             programs: Programs::default(),
             notes: VecDeque::new(),
+            failovers: 0,
         }
+    }
+
+    pub(crate) fn failovers(&self) -> u64 {
+        self.failovers
     }
 
     fn moment(&self, ctx: &Context) -> Moment {
@@ -283,6 +290,8 @@ impl Viewleaders {
         for effect in leader.step(now_ms, event, &self.state) {
             match effect {
                 Effect::Propose(command) => {
+                    self.failovers +=
+                        u64::from(matches!(&command, Command::Change(change) if change.cause == Cause::Failover));
                     let delay = ctx.between(COMMIT.0, COMMIT.1);
                     let (leadership, proposer) = (self.leadership, Proposer::Leader);
                     ctx.after(

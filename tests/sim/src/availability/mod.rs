@@ -18,11 +18,13 @@
 //! | `memory` | P62 (lasting knowledge): a new leader knows what the last one has said |
 //! | `zones` | P64 (zones): no move gives up the safety of zones, and `status` claims it only if it is there |
 //! | `harm` | where doing nothing would keep serving, the cluster's own action doesn't stop that |
+//! | `lines` | P78 (slow is not dead), P79 (far nodes): the same on thin and long lines, which some seeds have before the outages |
 //! | `relief` | P82 (relief): in the end, new nodes have relieved full [`disks`], and only what doesn't fit waits |
 
 mod disks;
 mod fronts;
 mod harm;
+mod lines;
 mod majority;
 mod memory;
 mod moves;
@@ -44,6 +46,7 @@ use crate::trace::TraceDetail;
 use crate::world::{Report, World};
 use disks::Disks;
 use fronts::Fronts;
+use lines::Lines;
 use outages::Outages;
 use plan::Load;
 use scene::{Finding, Scene};
@@ -62,6 +65,8 @@ const PHASE_MAX: Micros = 900 * SECOND;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Filling,
+    /// Only some seeds have it.
+    Lines(Lines),
     Troubled,
     Lasting,
     Over,
@@ -88,6 +93,7 @@ struct Run {
     writers: Writers,
     fronts: Fronts,
     judges: Judges,
+    has_bad_lines: bool,
     phase: Phase,
     phase_began: Micros,
 }
@@ -103,8 +109,20 @@ pub(crate) fn run(seed: u64, detail: TraceDetail) -> Report {
     world.ctx.trace.note(0, &[], || format!("{load:?} {troubles:?} {disks:?}"));
     world.ctx.after(STEP, WorldEvent::Look);
     let (fronts, judges) = Default::default();
-    let mut run =
-        Run { world, load, outages, troubles, disks, writers, fronts, judges, phase: Phase::Filling, phase_began: 0 };
+    let has_bad_lines = seed % 3 == 2 && disks.is_none();
+    let mut run = Run {
+        world,
+        load,
+        outages,
+        troubles,
+        disks,
+        writers,
+        fronts,
+        judges,
+        has_bad_lines,
+        phase: Phase::Filling,
+        phase_began: 0,
+    };
     while run.phase != Phase::Over && run.world.ctx.invariants.violation().is_none() {
         match run.world.ctx.next() {
             Some(WorldEvent::Look) => run.step(),
@@ -180,8 +198,14 @@ impl Run {
                     disks.limit(&mut self.world);
                     self.judges.relief = relief::Relief::before(self.scene());
                 }
-                Phase::Troubled
+                let lines = self.has_bad_lines.then(|| Lines::begin(&mut self.world, &self.load, &self.writers));
+                lines.flatten().map_or(Phase::Troubled, Phase::Lines)
             }
+            Phase::Lines(lines) if !lines.are_over(now) => {
+                let finding = lines.step(&mut self.world, &self.writers);
+                return self.note("lines", finding);
+            }
+            Phase::Lines(_) => Phase::Troubled,
             Phase::Troubled if lasted < self.world.ctx.plan.busy => {
                 if let Some(disks) = &mut self.disks {
                     disks.act(lasted, &mut self.world, &mut self.outages, &mut self.writers);

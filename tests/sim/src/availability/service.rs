@@ -110,7 +110,8 @@ fn is_ready(scene: Scene<'_>, partition: PartitionId, partners: &[PartitionId]) 
     let reaches = |partner: &PartitionId| {
         let known = ctx.disks[machine].view.as_ref().and_then(|view| view.configuration(*partner));
         primary(*partner).zip(known).is_some_and(|((there, term, _), known)| {
-            known.term == term && ctx.network.backlog(ctx.now, (Endpoint::Node(machine), Endpoint::Node(there))) < MS
+            let link = (Endpoint::Node(machine), Endpoint::Node(there));
+            known.term == term && ctx.network.backlog(ctx.now, link) + ctx.network.distance(link) < MS
         })
     };
     // The streams of a machine that has just returned are not up yet.

@@ -67,6 +67,11 @@ impl Writers {
         self.0.iter_mut().for_each(|writer| writer.load.keys += writer.load.keys * percent / 100);
     }
 
+    /// How many single writes to this partition were acknowledged.
+    pub(super) fn done(&self, partition: PartitionId) -> usize {
+        self.0[partition.0 as usize].done
+    }
+
     /// The writers that wait, each with its number, and since when it does.
     pub(super) fn waiting(&self) -> impl Iterator<Item = (usize, &Writer, Micros)> {
         self.0.iter().enumerate().filter_map(|(number, writer)| Some((number, writer, writer.open.as_ref()?.since)))

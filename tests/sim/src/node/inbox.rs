@@ -7,8 +7,8 @@ use crate::event_queue::MS;
 use crate::events::{NodeInput, ProcessEvent, Request, RequestBody, WorldEvent};
 use crate::network::Endpoint;
 use replcore::{
-    Answer, Body, CountAnswer, Event, Message, Proposal, Replica, RequestDigest, RequestHandle, TransactionProposal,
-    Verdict, check_message,
+    Answer, Body, CountAnswer, Delays, Event, Message, Proposal, Replica, RequestDigest, RequestHandle,
+    TransactionProposal, Verdict, check_message,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -131,9 +131,12 @@ impl Node {
             NodeInput::ClockQuestion { from, start, question } => self.tell_time(ctx, from, start, question),
             NodeInput::ClockAnswer { question, reading } => self.hear_time(ctx, question, reading),
             NodeInput::Tick => {
+                let running = ctx.network.slow_peers(ctx.now, self.machine).filter(|(peer, _)| ctx.up[*peer]);
+                let delays_ms = running.filter_map(|(peer, ms)| Some((ctx.disks[peer].id?, ms)));
+                let delays = Delays::new(delays_ms, ctx.plan.tick_every / MS);
                 for partition in (0..ctx.plan.partitions).map(PartitionId) {
                     if self.replica(partition).is_some_and(Replica::needs_tick) {
-                        one(self, ctx, partition, Event::Tick);
+                        one(self, ctx, partition, Event::DelayedTick { delays: delays.clone() });
                     }
                 }
             }

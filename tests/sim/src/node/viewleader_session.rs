@@ -78,7 +78,8 @@ impl Node {
         let troubles =
             Vec::from_iter((self.slow_disk > HANGS_AFTER).then(|| Severity::Disabling.because("its disk hangs")));
         let unreachable_peers = &silent_peers | &unreachable_dead_peers(ctx, self.machine, id);
-        let symptoms = Symptoms { troubles, unreachable_peers, ..Symptoms::default() };
+        let round_trips_us = round_trips_us(ctx, self.machine);
+        let symptoms = Symptoms { troubles, unreachable_peers, round_trips_us, ..Symptoms::default() };
         let heartbeat = Heartbeat { report, serving, sizes, silent_peers, symptoms, ..Heartbeat::default() };
         let what = ToViewleaders::Heartbeat { node: self.machine, start: process.start, id, heartbeat };
         ctx.send(Endpoint::Node(self.machine), Endpoint::Viewleaders, WorldEvent::ToViewleaders(what));
@@ -229,6 +230,16 @@ fn unreachable_dead_peers(ctx: &Context, machine: usize, id: NodeId) -> BTreeSet
     let alive = view.nodes.values().filter(|node| node.alive).map(|node| node.id).collect();
     let dead = view.nodes.values().filter(|node| !node.alive && node.duty != Duty::Removed).map(|node| node.id);
     dead.filter(|peer| witnesses_of(*peer, &alive).any(|it| it == id) && !answers(ctx, machine, *peer)).collect()
+}
+
+/// P79 (far nodes): once a second, if the world has distances at all.
+fn round_trips_us(ctx: &Context, machine: usize) -> Vec<(NodeId, u32)> {
+    if !ctx.network.has_distances() || ctx.now % (1_000 * MS) >= ctx.plan.heartbeat_every {
+        return Vec::new();
+    }
+    let one_way =
+        |peer| ctx.plan.link.delay_max + ctx.network.distance((Endpoint::Node(machine), Endpoint::Node(peer)));
+    ctx.machine_of.iter().map(|(node, peer)| (*node, 2 * one_way(*peer) as u32)).collect()
 }
 
 fn answers(ctx: &Context, machine: usize, peer: NodeId) -> bool {

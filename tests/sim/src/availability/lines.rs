@@ -1,0 +1,79 @@
+//! P78 (slow is not dead) and P79 (far nodes): before anything fails, only the lines get worse. The cluster must not add to that.
+//!
+//! 1. All lines are so thin that one long value takes up to 850 ms. Doing nothing would keep serving. So no primary is replaced, and no
+//!    value crosses a line twice.
+//! 2. One machine is far from the others, with a short break. It soon leads nothing, and the break doesn't change that.
+
+use super::plan::Load;
+use super::scene::Finding;
+use super::writers::Writers;
+use crate::event_queue::{MS, Micros, SECOND};
+use crate::world::World;
+use types::PartitionId;
+
+const THIN_FOR: Micros = 10 * SECOND;
+/// After that, the queues drain.
+const FAR_FROM: Micros = THIN_FOR + 2 * SECOND;
+const FAR_ONE_WAY: Micros = 50 * MS;
+/// The far machine has handed over all its partitions.
+const RELIEVED_AT: Micros = FAR_FROM + 8 * SECOND;
+const BREAK: std::ops::Range<Micros> = RELIEVED_AT..RELIEVED_AT + 6 * SECOND;
+const FAR_UNTIL: Micros = BREAK.end + 2 * SECOND;
+const OVER_AT: Micros = FAR_UNTIL + SECOND;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Lines {
+    began: Micros,
+    far_machine: usize,
+    /// At the beginning.
+    failovers: u64,
+    writes: usize,
+}
+
+impl Lines {
+    /// `None` if several partitions have long values. They could send more than a line carries, and repetitions would be right then.
+    pub(super) fn begin(world: &mut World, load: &Load, writers: &Writers) -> Option<Lines> {
+        let value_bytes = load.partitions[0].value_bytes;
+        if load.partitions[1].value_bytes == value_bytes {
+            return None;
+        }
+        let ctx = &mut world.ctx;
+        let (value_takes, far_machine) = (ctx.between(150 * MS, 850 * MS), ctx.random.index(ctx.plan.founders));
+        ctx.trace.note(ctx.now, &[], || {
+            format!("lines: {} ms for a value; machine {far_machine} will be far", value_takes / MS)
+        });
+        ctx.network.thin_out(Some((value_bytes, value_takes)));
+        let (failovers, writes) = (world.viewleaders.failovers(), writers.done(PartitionId(0)));
+        Some(Lines { began: ctx.now, far_machine, failovers, writes })
+    }
+
+    pub(super) fn are_over(&self, now: Micros) -> bool {
+        now >= self.began + OVER_AT
+    }
+
+    /// Changes the lines, and judges what the cluster has done.
+    pub(super) fn step(&self, world: &mut World, writers: &Writers) -> Finding {
+        let (ctx, viewleaders) = (&mut world.ctx, &world.viewleaders);
+        let lasted = ctx.now - self.began;
+        if lasted >= THIN_FOR {
+            ctx.network.thin_out(None);
+        }
+        let is_far = (FAR_FROM..FAR_UNTIL).contains(&lasted) && !BREAK.contains(&lasted);
+        ctx.network.move_away(self.far_machine, if is_far { FAR_ONE_WAY } else { 0 });
+        if viewleaders.failovers() > self.failovers {
+            return Err("a primary was replaced, although all nodes work and all lines move".to_owned());
+        }
+        // One write is under way, and a follower may lack the one before.
+        let needed = (writers.done(PartitionId(0)) - self.writes + 2) as u64 * (u64::from(ctx.plan.replication) - 1);
+        if ctx.network.thin_values() > needed {
+            return Err(format!("{} values have crossed the thin lines, where {needed} do", ctx.network.thin_values()));
+        }
+        // With two replicas, each write needs the far one anyway.
+        let may_lead = lasted < RELIEVED_AT || self.far_machine < ctx.plan.preferred || ctx.plan.replication < 3;
+        let far_node = ctx.disks[self.far_machine].id;
+        match viewleaders.state().configurations().find(|(_, it)| !may_lead && it.primary() == far_node) {
+            Some((partition, _)) => Err(format!("the far machine {} leads {partition}", self.far_machine)),
+            None => Ok(()),
+        }
+    }
+}
