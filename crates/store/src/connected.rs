@@ -90,6 +90,10 @@ impl Nodes for Connected {
         events(self.client.watch(WatchTarget::Key(key), WatchFrom::Current))
     }
 
+    fn watch_changes(&self, prefix: Bytes) -> Items<WatchEvent> {
+        events(self.client.watch(WatchTarget::Prefix(prefix), WatchFrom::Now))
+    }
+
     async fn namespace_heads(&self) -> Result<Vec<(Bytes, Found)>, Error> {
         self.client.namespace_heads().await
     }

@@ -112,6 +112,9 @@ pub trait Nodes {
     /// The key's current value, and then each change.
     fn watch_key(&self, key: Bytes) -> Items<WatchEvent>;
 
+    /// Each change of a key with this prefix, from [`WatchEvent::Watching`] on. It fails if it has missed one.
+    fn watch_changes(&self, prefix: Bytes) -> Items<WatchEvent>;
+
     async fn namespace_heads(&self) -> Result<Vec<(Bytes, Found)>, Error>;
 
     fn watch_namespace_heads(&self) -> Items<WatchEvent>;

@@ -3,11 +3,27 @@
 use crate::world::Shared;
 use std::pin::pin;
 use std::task::{Poll, Waker};
+use std::time::Duration;
 use tokio::task::JoinHandle;
+
+/// How a machine reaches the store.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Route {
+    /// To the primary, or back.
+    pub(crate) one_way: Duration,
+    /// Each way takes up to this much longer.
+    pub(crate) jitter: Duration,
+    /// The primary's wait for a majority. Only writes need it.
+    pub(crate) commit: Duration,
+    /// As a node does that has too many watches.
+    pub(crate) refuses_prefix_watches: bool,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Machine {
     pub(crate) is_cut_off: bool,
+    /// With a route, watches report each change at once. Without one, calls take random times, and watches are slow.
+    pub(crate) route: Option<Route>,
     /// How far its wall clock is ahead.
     pub(crate) clock_error_ms: i64,
     /// The requests that are under way wait, and no restore renews its lease. So it is for a process that is stopped or killed.

@@ -10,6 +10,7 @@ use crate::blocking;
 use crate::machine::Draft;
 use crate::refusal::Refusal;
 use crate::storage::{Credential, Error, Head, Log, Name};
+use client::Found;
 use futures::FutureExt;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -65,9 +66,10 @@ impl Namespace {
         self.shared.log.new_id()
     }
 
-    /// The store has reported this version of the head.
-    pub(crate) fn note_head(&self, version: u64) {
-        self.shared.note_version(version);
+    /// The store has reported this head.
+    pub(crate) fn note_head(&self, head: &Found) {
+        self.shared.tail.note_head(head);
+        self.shared.note_version(head.version.0);
         *self.shared.heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 

@@ -7,10 +7,11 @@ use crate::blocking;
 use crate::machine::{Draft, Replay, State};
 use crate::refusal::Refusal;
 use crate::storage::{Error, Gap, Head, Precedence, Swap};
+use futures::FutureExt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// A call to the store that takes this long is an outage. After one, clients get some time to renew their leases.
 const OUTAGE: Duration = Duration::from_secs(1);
@@ -25,6 +26,8 @@ const PRUNED_EVENTS_MIN: u64 = 256;
 const QUICKLY_FREED_VERSIONS: u64 = 10_000;
 /// A longer part of the log is not applied beside the published state, unless that is twice as large.
 const SHORT_LAG_BYTES: u64 = 16 << 20;
+/// Changes of more keys take long to apply. That work must not be repeated after each lost race, while reads wait for it.
+const REPORTED_BYTES_MAX: u64 = 2 << 20;
 /// Clients should go to another front while this much is loaded again.
 const LONG_RELOAD_BYTES: u64 = 16 << 20;
 
@@ -117,10 +120,54 @@ impl LoadedNamespace {
         }
     }
 
-    pub(super) fn newer_head(&self) -> impl Future<Output = ()> + use<> {
-        let mut seen = self.shared.seen.subscribe();
-        let version = self.known.as_ref().map_or(0, |known| known.head.version());
-        async move { drop(seen.wait_for(|seen| *seen > version).await) }
+    fn newer_head(&self) -> impl Future<Output = ()> + use<> {
+        self.shared.version_after(self.known.as_ref().map_or(0, |known| known.head.version())).map(drop)
+    }
+
+    /// The state at the newest head that was seen, if watches report the way there within `patience`.
+    ///
+    /// P36 (etcd namespaces): nothing has confirmed this state. It is only good as the base of a commit, and is never published.
+    pub(super) async fn reported(&self, patience: Duration) -> Option<Arc<Snapshot>> {
+        let Shared { tail, log, seen, .. } = &*self.shared;
+        let known = self.known.as_ref()?;
+        let version = *seen.borrow();
+        if version == Shared::UNKNOWN || !tail.is_live() {
+            return None;
+        }
+        let report = async {
+            let head = Head::decode(log.name(), tail.head(version).await?).ok()?;
+            // P49 (revoked): only a read of the head closes the connections of revoked credentials.
+            let admits_the_same = !head.is_removed && head.credentials == known.head.credentials;
+            let is_quick = head.used_bytes.abs_diff(known.head.used_bytes) <= REPORTED_BYTES_MAX;
+            if !(admits_the_same && is_quick && self.can_follow(known, &head)) {
+                return None;
+            }
+            tail.reach(head.end).await;
+            Some(head)
+        };
+        let head = timeout(patience, report).await.ok()??;
+        let state = self.replay_tail(known, &head).await?;
+        Some(Arc::new(Snapshot { head, state, proof: Proof::default() }))
+    }
+
+    /// The state at `head`, if the watch has reported all slots up to there.
+    async fn replay_tail(&self, known: &Snapshot, head: &Head) -> Option<State> {
+        let pieces = self.shared.tail.pieces(known.head.end, head.end)?;
+        let mut replay = Replay::new(known.state.clone());
+        let now_ms = self.shared.now_ms();
+        blocking::run_if(!pieces.is_empty(), move || {
+            pieces.iter().try_for_each(|piece| replay.feed(piece, now_ms)).ok()?;
+            replay.finish()
+        })
+        .await
+    }
+
+    /// Whether the log from `known` to `head` may be applied beside the published state.
+    fn can_follow(&self, known: &Snapshot, head: &Head) -> bool {
+        let is_same = head.id == known.head.id && !self.is_restored(head);
+        let is_near = head.end.bytes_after(known.head.end) <= SHORT_LAG_BYTES.max(head.used_bytes / 2);
+        let fits = head.used_bytes <= known.head.used_bytes.max(self.shared.retained.memory.bytes_max());
+        is_same && is_near && fits
     }
 
     /// Waits for `work`, and keeps up with the log meanwhile, so that reads go on.
@@ -139,7 +186,7 @@ impl LoadedNamespace {
         }
     }
 
-    /// `None` if another writer was first.
+    /// `None` if another writer was first. The caller has to catch up then.
     pub(super) async fn commit(
         &mut self,
         before: &Head,
@@ -163,10 +210,7 @@ impl LoadedNamespace {
         if matches!(swap, Swap::CheckpointLost) {
             self.upkeep.withdraw_offer();
         }
-        let Swap::Done { head, is_contended } = swap else {
-            shared.note_version(Shared::UNKNOWN);
-            return Ok(None);
-        };
+        let Swap::Done { head, is_contended } = swap else { return Ok(None) };
         shared.set_outage(Outage::CutOff, false);
         note_commit();
         let snapshot = self.publish(*head, state, proof);
@@ -215,11 +259,11 @@ impl LoadedNamespace {
         let shared = self.shared.clone();
         let Some(known) = self.known.clone() else { return Ok(None) };
         let (head, proof) = self.read_head().await?;
-        let is_same = head.id == known.head.id && !self.is_restored(&head);
-        let is_near = head.end.bytes_after(known.head.end) <= SHORT_LAG_BYTES.max(head.used_bytes / 2);
-        let fits = head.used_bytes <= known.head.used_bytes.max(shared.retained.memory.bytes_max());
-        if !(is_same && is_near && fits) {
+        if !self.can_follow(&known, &head) {
             return Ok(None);
+        }
+        if let Some(state) = self.replay_tail(&known, &head).await {
+            return Ok(Some(self.publish(head, state, proof)));
         }
         let replay = shared.log.replay(Replay::new(known.state.clone()), known.head.end, &head, shared.now_ms());
         let Ok(state) = self.call(replay).await? else { return Ok(None) };
@@ -357,6 +401,7 @@ impl LoadedNamespace {
             self.forgets = Some((Instant::now() + EVENTS_OUTLIVE_COMPACTION, state.keys.compacted()));
         }
         self.upkeep.follow(&self.shared.log, &head);
+        self.shared.tail.forget_through(head.end);
         let snapshot = Arc::new(Snapshot { head, state, proof });
         if let Some(old) = self.known.replace(snapshot.clone())
             && old.state.keys.serial().abs_diff(snapshot.state.keys.serial()) > QUICKLY_FREED_VERSIONS

@@ -3,6 +3,7 @@
 //! ```text
 //! writes ────► writer ──► evaluates all that wait ──► loaded ───► commits if the head is unchanged, and publishes a snapshot
 //! renewals ──► writer, and if that is busy, the renewer
+//! other fronts' commits ──► tail ──► writer, which builds on them without a read
 //! reads ─────► reader ──► reads the head once for all that wait, and waits for a snapshot that has it
 //! watches ◄─── announcer ◄── each snapshot
 //! ```
@@ -18,6 +19,7 @@ mod memory;
 mod reader;
 mod renewer;
 mod shared;
+mod tail;
 mod upkeep;
 mod uptime;
 mod writer;

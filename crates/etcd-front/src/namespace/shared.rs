@@ -2,6 +2,7 @@
 
 use super::lease_time::LeaseTime;
 use super::memory::Claim;
+use super::tail::Tail;
 use crate::machine::{Draft, State};
 use crate::refusal::Refusal;
 use crate::storage::{Credential, Error, Head, Log};
@@ -68,6 +69,7 @@ pub(super) struct Shared {
     pub(super) published: watch::Sender<Published>,
     /// The newest version of the head that any task has seen. The writer catches up if it lacks it.
     pub(super) seen: watch::Sender<u64>,
+    pub(super) tail: Tail,
     /// When the store has last reported a head.
     pub(super) heard_at: Mutex<Instant>,
     /// The credentials in the last head that the writer has read.
@@ -89,6 +91,7 @@ impl Shared {
             retained,
             published: watch::Sender::new(Err(Refusal::NoLeader)),
             seen: watch::Sender::new(Shared::UNKNOWN),
+            tail: Tail::default(),
             heard_at: Mutex::new(Instant::now()),
             credentials: watch::Sender::new(None),
             tickets: AtomicU64::new(1),
@@ -114,6 +117,12 @@ impl Shared {
             }
             is_newer
         });
+    }
+
+    /// Waits until a later version of the head was seen, and returns it. That may be [`Shared::UNKNOWN`].
+    pub(super) fn version_after(&self, version: u64) -> impl Future<Output = u64> + use<> {
+        let mut seen = self.seen.subscribe();
+        async move { seen.wait_for(|seen| *seen > version).await.map_or(Shared::UNKNOWN, |seen| *seen) }
     }
 
     pub(super) fn draft(&self, snapshot: &Snapshot) -> Draft {

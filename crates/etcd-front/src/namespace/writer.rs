@@ -1,7 +1,8 @@
 //! Evaluates this front's writes in batches, and commits one batch at a time.
 //!
-//! Fronts race for the head, and alternate when they meet. That is quick, but a write that takes long to evaluate would never win.
-//! For such a write, and for a batch that keeps losing, the writer waits in line, and the other fronts wait for it.
+//! Fronts race for the head, and alternate when they meet. Each then builds on the other's commit as watches report it (`tail.rs`).
+//! That is quick, but a write that takes long to evaluate would never win. For such a write, and for a batch that keeps losing, the
+//! writer waits in line, and the other fronts wait for it.
 
 use super::job::Job;
 use super::loaded::{Committed, LoadedNamespace};
@@ -13,14 +14,21 @@ use crate::storage::{Error, Head, Precedence};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 const BATCH_JOBS_MAX: usize = 1024;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Each attempt at a damaged namespace reads all of it.
 const RELOAD_PAUSE: Duration = Duration::from_secs(5);
-/// The longest wait for another front that has lost a race.
+/// The longest wait for a rival, unless commits are so slow that none could finish in this time.
 const YIELD_MAX: Duration = Duration::from_millis(100);
+/// A race that takes longer has met an outage, and says nothing about the next one.
+const COMMIT_TIME_MAX: Duration = Duration::from_millis(200);
+/// Further fronts get their turn in the line.
+const RIVALS_MAX: u32 = 3;
+/// A watch of the log also reports the front's own commits. For larger ones, that costs more than the reads that it saves.
+const ECHOED_BYTES_MAX: usize = 256 << 10;
 /// After this many races lost in a row, a writer waits in line.
 pub(super) const LOSSES_MAX: u32 = 4;
 /// Time for a quick writer in the line to finish. Without it, each writer would join the line before the other has left.
@@ -31,8 +39,12 @@ pub(super) struct Writer {
     loaded: LoadedNamespace,
     arriving: mpsc::Receiver<Box<dyn Job>>,
     jobs: Vec<Box<dyn Job>>,
-    /// Another front wants to write, too.
-    is_contended: bool,
+    /// How many other fronts seem to want to write.
+    rivals: u32,
+    /// The task that watches the log, while there are rivals.
+    watching: JoinSet<()>,
+    /// How long the last race has taken.
+    commit_time: Duration,
     losses: u32,
     has_long_work: bool,
 }
@@ -47,7 +59,17 @@ struct Batch {
 impl Writer {
     pub(super) fn new(shared: Arc<Shared>, arriving: mpsc::Receiver<Box<dyn Job>>) -> Writer {
         let loaded = LoadedNamespace::new(shared.clone());
-        Writer { shared, loaded, arriving, jobs: Vec::new(), is_contended: false, losses: 0, has_long_work: false }
+        Writer {
+            shared,
+            loaded,
+            arriving,
+            jobs: Vec::new(),
+            rivals: 0,
+            watching: JoinSet::new(),
+            commit_time: Duration::ZERO,
+            losses: 0,
+            has_long_work: false,
+        }
     }
 
     pub(super) async fn run(mut self) {
@@ -89,7 +111,7 @@ impl Writer {
 
     async fn race(&mut self) -> Result<(), Error> {
         self.take_arrivals();
-        let (known, is_current) = match self.loaded.newest() {
+        let (known, is_current) = match self.base_for_commit().await {
             None => (self.loaded.catch_up().await?, true),
             known => (known, false),
         };
@@ -108,30 +130,66 @@ impl Writer {
             return Ok(());
         }
         let began = Instant::now();
-        match self.loaded.commit(&known.head, &draft, Precedence::Ordinary).await? {
-            Some(Committed { snapshot, is_contended }) => {
-                self.finish(count, &Ok(snapshot));
-                self.is_contended |= is_contended;
-                self.let_others_commit(began.elapsed()).await;
-            }
-            None => {
-                self.is_contended = true;
-                self.losses += 1;
-                self.catch_up_after_loss(&known).await?;
-            }
+        let committed = self.loaded.commit(&known.head, &draft, Precedence::Ordinary).await?;
+        self.commit_time = began.elapsed().min(COMMIT_TIME_MAX);
+        let Some(Committed { snapshot, is_contended }) = committed else {
+            self.rivals = self.rivals.max(1);
+            self.losses += 1;
+            self.watch_rivals(&known.head, &draft);
+            return self.catch_up_after_loss(&known).await;
+        };
+        // A front that has lost although this one has just let its rivals commit is one more rival.
+        if is_contended && self.losses == 0 {
+            self.rivals = (self.rivals + 1).min(RIVALS_MAX);
         }
+        let version = snapshot.head.version();
+        self.finish(count, &Ok(snapshot));
+        self.let_rivals_commit(version).await;
+        self.watch_rivals(&known.head, &draft);
         Ok(())
     }
 
-    /// A front that commits without a pause would always be first. So after a conflict, fronts alternate.
-    async fn let_others_commit(&mut self, commit_time: Duration) {
-        if self.is_contended {
-            let wait = (4 * commit_time).min(YIELD_MAX);
-            self.is_contended = timeout(wait, self.loaded.newer_head()).await.is_ok();
+    /// The newest state that is known without a read. Only a commit confirms it.
+    async fn base_for_commit(&mut self) -> Option<Arc<Snapshot>> {
+        match self.loaded.newest() {
+            None if !self.jobs.is_empty() => self.loaded.reported(self.commit_time).await,
+            known => known,
+        }
+    }
+
+    /// Watches the log while other fronts write, too.
+    fn watch_rivals(&mut self, head: &Head, draft: &Draft) {
+        while self.watching.try_join_next().is_some() {}
+        if self.rivals > 0 && self.watching.is_empty() && draft.log.len() <= ECHOED_BYTES_MAX {
+            let shared = self.shared.clone();
+            let id = head.id;
+            self.watching.spawn(async move { shared.tail.watch(&shared.log, id).await });
+        }
+    }
+
+    /// A front that commits without a pause would always be first. So after a conflict, it waits for one commit of each rival.
+    async fn let_rivals_commit(&mut self, mut version: u64) {
+        let wait = (4 * self.commit_time).min(YIELD_MAX).max(self.commit_time * 5 / 2);
+        for commits in 0..self.rivals {
+            match timeout(wait, self.shared.version_after(version)).await {
+                Ok(Shared::UNKNOWN) => return,
+                Ok(later) => version = later,
+                Err(_) => {
+                    self.rivals = commits;
+                    return;
+                }
+            }
         }
     }
 
     async fn catch_up_after_loss(&mut self, before: &Snapshot) -> Result<(), Error> {
+        // The winner's head is reported at about the same time as the loss.
+        if self.shared.tail.is_live() {
+            let winner = timeout(self.commit_time, self.shared.version_after(before.head.version())).await;
+            if winner.is_ok_and(|version| version != Shared::UNKNOWN) {
+                return Ok(());
+            }
+        }
         // If the head is unchanged, the commit has failed because writers wait in line.
         let has_met_line = self.loaded.catch_up().await?.is_some_and(|known| known.head == before.head);
         if has_met_line {
@@ -149,7 +207,7 @@ impl Writer {
             known = self.attempt_in_turn(newer).await?;
         }
         self.has_long_work = false;
-        self.is_contended = true;
+        self.rivals = self.rivals.max(1);
         turn.leave().await;
         Ok(())
     }
@@ -180,6 +238,7 @@ impl Writer {
                 self.finish(count, &Ok(committed.snapshot));
                 return Ok(None);
             }
+            self.shared.note_version(Shared::UNKNOWN);
         }
     }
 

@@ -9,7 +9,7 @@ use crate::blocking::FreedElsewhere;
 use crate::machine::{Change, Replay, State};
 use bytes::Bytes;
 use client::{Found, ScanOptions, WatchEvent};
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use std::pin::pin;
 use store::{Items, Store};
 use types::limits::VALUE_BYTES_MAX;
@@ -100,8 +100,12 @@ impl Log {
         self.name.prefix() + path
     }
 
+    fn slots_prefix(&self, id: u64) -> String {
+        self.key(&format!("{id:016x}/log/"))
+    }
+
     fn slot_key(&self, id: u64, slot: u64) -> String {
-        self.key(&format!("{id:016x}/log/{slot:016x}"))
+        format!("{}{slot:016x}", self.slots_prefix(id))
     }
 
     fn checkpoint_prefix(&self, id: u64, checkpoint: &Checkpoint) -> String {
@@ -152,6 +156,18 @@ impl Log {
 
     pub(crate) fn watch_head(&self) -> Items<WatchEvent> {
         self.store.watch_key(self.key(HEAD).into())
+    }
+
+    /// The number and the content of each slot that is written from now on.
+    pub(crate) fn watch_slots(&self, id: u64) -> impl Stream<Item = Result<(u64, Bytes), client::Error>> + use<> {
+        let prefix = self.slots_prefix(id);
+        let events = self.store.watch_changes(prefix.clone().into());
+        let slot_of = move |event| {
+            let WatchEvent::Changed { key, value: Some(piece), .. } = event else { return None };
+            let digits = str::from_utf8(key.strip_prefix(prefix.as_bytes())?).ok()?;
+            Some((u64::from_str_radix(digits, 16).ok()?, piece))
+        };
+        events.try_filter_map(move |event| std::future::ready(Ok(slot_of(event))))
     }
 
     pub(crate) fn wait_in_line(&self) -> Turn {
@@ -356,14 +372,13 @@ impl Log {
         // P36 (etcd namespaces): a checkpoint at a later slot may be unfinished, and may still count.
         let Checkpoint { at, .. } = head.checkpoint;
         let checkpoints = format!("{:016x}/checkpoint/", head.id);
-        let log = format!("{:016x}/log/", head.id);
         let later = self.key(&format!("{checkpoints}{:016x}", at.slot + 1));
         let current = self.checkpoint_prefix(head.id, &head.checkpoint);
         let is_replaced = |key: &Bytes| (key < later.as_bytes()).then(|| !key.starts_with(current.as_bytes()));
         self.delete_all(guarded.clone(), &self.key(&checkpoints), is_replaced).await?;
         let needed = self.slot_key(head.id, at.slot + 1);
         let is_covered = |key: &Bytes| (key < needed.as_bytes()).then_some(true);
-        self.delete_all(guarded, &self.key(&log), is_covered).await.map(drop)
+        self.delete_all(guarded, &self.slots_prefix(head.id), is_covered).await.map(drop)
     }
 
     /// Deletes all keys but the head, and stops if the head is no longer `stored`. Returns the number of keys.

@@ -5,6 +5,7 @@ use super::stage::{Credentials, Stage, Tenant};
 use crate::world::Moment;
 use bytes::Bytes;
 use etcd_front::api::{PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader};
+use etcd_front::api::{RequestOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response};
 use futures::StreamExt;
 use prost::Message;
 use std::time::Duration;
@@ -34,6 +35,10 @@ pub(super) fn revision(header: Option<&ResponseHeader>) -> i64 {
 /// The end of the keys with a prefix.
 pub(super) fn end_of(prefix: &str) -> Bytes {
     format!("{prefix}~").into()
+}
+
+fn range_of(prefix: &str) -> RangeRequest {
+    RangeRequest { key: prefix.to_owned().into(), range_end: end_of(prefix), ..RangeRequest::default() }
 }
 
 /// Credentials that are revoked come back only if the store loses writes.
@@ -108,8 +113,22 @@ impl<'a> Client<'a> {
     }
 
     pub(super) async fn range(&self, prefix: &str) -> Result<RangeResponse, Status> {
-        let request =
-            RangeRequest { key: prefix.to_owned().into(), range_end: end_of(prefix), ..RangeRequest::default() };
-        self.call("KV/Range", request).await
+        self.call("KV/Range", range_of(prefix)).await
+    }
+
+    /// Reads with a transaction whose other branch writes. So the front takes it for a write, which then changes nothing.
+    pub(super) async fn range_as_write(&self, prefix: &str) -> Result<RangeResponse, Status> {
+        let branch = |request| vec![RequestOp { request: Some(request) }];
+        let put = PutRequest { key: prefix.to_owned().into(), ..PutRequest::default() };
+        let request = TxnRequest {
+            compare: Vec::new(),
+            success: branch(Request::RequestRange(range_of(prefix))),
+            failure: branch(Request::RequestPut(put)),
+        };
+        let TxnResponse { header, mut responses, .. } = self.call("KV/Txn", request).await?;
+        match responses.pop().and_then(|it| it.response) {
+            Some(Response::ResponseRange(range)) => Ok(RangeResponse { header, ..range }),
+            other => panic!("a range is answered with {other:?}"),
+        }
     }
 }

@@ -5,6 +5,8 @@
 //! faults break the store and the fronts; each kind of client judges its own answers
 //! ```
 
+#[cfg(test)]
+mod alternation;
 mod client;
 mod club;
 mod faults;
@@ -16,6 +18,7 @@ mod locks;
 #[cfg(test)]
 mod lost_checkpoints;
 mod operator;
+mod races;
 mod registers;
 #[cfg(test)]
 mod reused_versions;
@@ -45,6 +48,9 @@ pub(crate) async fn run(random: Random) -> World {
     Box::pin(serve_tenants(&Stage::new(world.clone()))).await;
     if world.chance(500) {
         Box::pin(locks::run(&Stage::new(world.clone()))).await;
+    }
+    if world.chance(500) {
+        Box::pin(races::run(&Stage::new(world.clone()))).await;
     }
     world
 }

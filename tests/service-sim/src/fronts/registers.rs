@@ -22,6 +22,13 @@ const COMPLETE: &str = "P36: a watcher misses nothing";
 /// In a calm, a front notices each change of a head within this time, even if its watch is stuck.
 const NOTICE_MAX: Duration = Duration::from_secs(12);
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Call {
+    Put,
+    Range,
+    RangeAsWrite,
+}
+
 /// One that was acknowledged.
 #[derive(Debug)]
 struct Operation {
@@ -58,20 +65,38 @@ impl<'a> Register<'a> {
             world.wait_up_to(self.tenant.pause_max).await;
             let Some(client) = Client::connect(self.stage, self.tenant).await else { continue };
             for _ in 0..world.between(1, 6) {
-                self.operate(&client).await;
+                self.operate(&client, if world.chance(500) { Call::Put } else { Call::Range }).await;
                 sleep(world.time_up_to(Duration::from_secs(3))).await;
             }
         }
     }
 
-    async fn operate(&self, client: &Client<'_>) -> Option<()> {
+    /// Stays at one front, and hardly pauses.
+    pub(super) async fn keep_racing(&self, front: usize) -> Infallible {
+        let (stage, world) = (self.stage, &self.stage.world);
+        loop {
+            world.wait_up_to(Duration::from_secs(1)).await;
+            let Some(credentials) = stage.valid_credentials(self.tenant) else { continue };
+            let Ok(client) = Client::at(stage, front, self.tenant, credentials).await else { continue };
+            let calls = [Call::Put, Call::Put, Call::Put, Call::Range, Call::RangeAsWrite];
+            while let Some(call) = world.pick(calls)
+                && self.operate(&client, call).await.is_some()
+            {
+                sleep(world.time_up_to(Duration::from_millis(200))).await;
+            }
+        }
+    }
+
+    async fn operate(&self, client: &Client<'_>, call: Call) -> Option<()> {
         let (stage, era, began) = (self.stage, self.tenant.era(), self.stage.serial());
-        let (revision, kind) = if stage.world.chance(500) {
+        let (revision, kind) = if call == Call::Put {
             let (key, value) = (format!("{PREFIX}{}", stage.world.between(1, 2)), Bytes::from(began.to_string()));
             self.sent.borrow_mut().insert(value.clone(), (client.credentials.customer, began));
             (client.put(&key, value.clone(), 0).await.ok()?, Kind::Write { key, value })
         } else {
-            let answer = client.range(PREFIX).await.ok()?;
+            let answer =
+                if call == Call::Range { client.range(PREFIX).await } else { client.range_as_write(PREFIX).await };
+            let answer = answer.ok()?;
             answer.kvs.iter().for_each(|version| self.judge_owner(client, version));
             (revision(answer.header.as_ref()), Kind::Read(answer.kvs))
         };

@@ -22,7 +22,7 @@ const FILES_MAX: usize = 1 << 20;
 pub(super) struct Session {
     service: Arc<Service>,
     connection: Arc<Connection>,
-    closed: Shared<BoxFuture<'static, ()>>,
+    pub(super) closed: Shared<BoxFuture<'static, ()>>,
 }
 
 fn connection() -> Connection {

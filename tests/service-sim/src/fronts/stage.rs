@@ -1,6 +1,6 @@
 //! What all parts of a run with fronts share.
 
-use crate::process::{Machine, Process};
+use crate::process::{Machine, Process, Route};
 use crate::store::{Cluster, connect};
 use crate::world::{Shared, World};
 use daemon::Failure;
@@ -165,12 +165,19 @@ impl Stage {
     pub(super) fn start(&self, front: usize) {
         let front = &mut *self.fronts[front].borrow_mut();
         if front.running.is_none() {
+            let route = front.machine.lock().route;
             front.machine = Shared::default();
+            front.machine.lock().route = route;
             let (front_core, upkeep) =
                 FrontCore::new(connect(&self.world, &self.cluster, &front.machine), self.duties.clone());
             front.running = Some((front_core, Process::start(&front.machine, upkeep)));
             (front.starts, front.changed_at) = (front.starts + 1, Instant::now());
         }
+    }
+
+    /// The route stays when the front starts again.
+    pub(super) fn set_route(&self, front: usize, route: Route) {
+        self.fronts[front].borrow().machine.lock().route = Some(route);
     }
 
     /// What clients still hold of it never reaches the store again.

@@ -8,6 +8,7 @@ use client::{Cursor, Lineage, Transacted, WatchEvent};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Settings;
+use tokio::sync::watch;
 use types::access::{User, Users};
 use types::health::{Program, Task};
 use types::{ClusterId, Condition, Edit, Epoch, Excerpt, Lifetime, NewLifetime, OperationResult, PartitionCount};
@@ -74,6 +75,8 @@ pub(crate) struct Cluster {
     pub(crate) delays: u32,
     pub(crate) flakiness: u32,
     pub(crate) snapshots: Vec<Snapshot>,
+    /// Wakes prompt watches.
+    pub(super) written: watch::Sender<()>,
 }
 
 impl Cluster {
@@ -107,6 +110,7 @@ impl Cluster {
             delays: 0,
             flakiness: 0,
             snapshots: Vec::new(),
+            written: watch::Sender::new(()),
         }
     }
 
@@ -216,6 +220,7 @@ impl Cluster {
         for (id, writes) in by_partition {
             self.disks.partitions[id.0 as usize].append(writes);
         }
+        self.written.send_replace(());
         Transacted { succeeded, results, durable_on: 1, term: Term(1), node: NodeId(1) }
     }
 

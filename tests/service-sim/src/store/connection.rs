@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::partition::Entry;
 use super::restore_locks::Held;
-use crate::process::Machine;
+use crate::process::{Machine, Route};
 use crate::world::{Shared, World};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -15,7 +15,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Batch, Host, Items, Lock, Nodes, RestoreLock, Settings, Store, Viewleaders};
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 use types::access::Users;
 use types::health::{Program, Task};
 use types::{ClusterId, Condition, Edit, ErrorCode, FencingToken, Lifetime, NewLifetime, NodeId, PartitionCount};
@@ -27,6 +28,8 @@ const LATE_DELAY_MAX: Duration = Duration::from_millis(1_500);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const WATCH_PAUSE_MAX: Duration = Duration::from_millis(600);
 const PAGE_KEYS: usize = 5;
+
+type Positions = BTreeMap<PartitionId, u64>;
 
 #[derive(Clone, Debug)]
 struct Connection {
@@ -70,9 +73,19 @@ impl Connection {
         self.cluster.lock().flakiness > 0 && self.world.chance(100)
     }
 
+    fn route(&self) -> Option<Route> {
+        self.machine.lock().route
+    }
+
     async fn travel(&self) {
         let is_late = self.cluster.lock().delays > 0;
-        self.world.wait_up_to(if is_late { LATE_DELAY_MAX } else { DELAY_MAX }).await;
+        match self.route() {
+            _ if is_late => self.world.wait_up_to(LATE_DELAY_MAX).await,
+            None => self.world.wait_up_to(DELAY_MAX).await,
+            Some(Route { one_way, jitter, .. }) => {
+                sleep(one_way + Duration::from_millis(self.world.between(0, jitter.as_millis() as u64))).await;
+            }
+        }
         while self.machine.lock().holds_back_requests {
             sleep(WATCH_PAUSE_MAX).await;
         }
@@ -104,6 +117,9 @@ impl Connection {
 
     async fn write<T>(&self, effect: impl FnOnce(&mut Cluster) -> T) -> Result<T, Error> {
         let unknown = || Error::Unknown { message: "the answer was lost".to_owned() };
+        if let Some(route) = self.route() {
+            sleep(route.commit).await;
+        }
         match self.read(effect).await {
             Ok(_) if !self.is_reachable() || self.fails_by_chance() => Err(unknown()),
             Err(_) if self.world.chance(300) => Err(unknown()),
@@ -167,19 +183,32 @@ impl Connection {
         }
     }
 
-    /// The values of the keys that are `watched`, and then their changes. It outlasts outages, and begins again in a partition that has
-    /// forgotten changes.
-    fn watch(&self, watched: impl Fn(&Bytes) -> bool + Send + Sync + 'static) -> Items<WatchEvent> {
-        let next = |(this, mut positions, watched): (Connection, BTreeMap<PartitionId, u64>, _)| async move {
-            this.world.wait_up_to(WATCH_PAUSE_MAX / 2).await;
+    /// The changes of the keys that are `watched`. In a partition without a position, their values come first. It outlasts outages, and
+    /// begins again in a partition that has forgotten changes.
+    fn watch(
+        &self,
+        positions: Positions,
+        watched: impl Fn(&Bytes) -> bool + Send + Sync + 'static,
+    ) -> Items<WatchEvent> {
+        let next = |(this, mut positions, mut written, watched): (Connection, Positions, watch::Receiver<()>, _)| async move {
+            let is_prompt = this.route().is_some();
+            if is_prompt {
+                let _idle = timeout(WATCH_PAUSE_MAX, written.changed()).await;
+            } else {
+                this.world.wait_up_to(WATCH_PAUSE_MAX / 2).await;
+            }
             let events = if this.is_reachable() {
                 this.cluster.lock().events_after(&mut positions, &watched)
             } else {
                 Vec::new()
             };
-            Some((stream::iter(events).map(Ok), (this, positions, watched)))
+            if is_prompt && !events.is_empty() {
+                this.travel().await;
+            }
+            Some((stream::iter(events).map(Ok), (this, positions, written, watched)))
         };
-        stream::unfold((self.clone(), BTreeMap::new(), watched), next).flatten().boxed()
+        let written = self.cluster.lock().written.subscribe();
+        stream::unfold((self.clone(), positions, written, watched), next).flatten().boxed()
     }
 
     async fn send(&self, task: Task, is_leaving: bool) -> Result<(), Error> {
@@ -261,7 +290,25 @@ impl Nodes for Connection {
     }
 
     fn watch_key(&self, key: Bytes) -> Items<WatchEvent> {
-        self.watch(move |other| *other == key)
+        self.watch(Positions::new(), move |other| *other == key)
+    }
+
+    fn watch_changes(&self, prefix: Bytes) -> Items<WatchEvent> {
+        let this = self.clone();
+        let begin = async move {
+            if this.route().is_some_and(|route| route.refuses_prefix_watches) {
+                return Err(Error::NotDone { code: ErrorCode::Overloaded, message: "too many watches".to_owned() });
+            }
+            let now =
+                |cluster: &mut Cluster| cluster.count.ids().map(|id| (id, cluster.partition(id).position())).collect();
+            let changes = this.watch(this.read(now).await?, move |key| key.starts_with(&prefix));
+            let fail_if_forgotten = |event| match event {
+                Ok(WatchEvent::Restarted { .. }) => Err(not_done()),
+                event => event,
+            };
+            Ok(stream::iter([Ok(WatchEvent::Watching)]).chain(changes.map(fail_if_forgotten)))
+        };
+        stream::once(begin).try_flatten().boxed()
     }
 
     async fn namespace_heads(&self) -> Result<Vec<(Bytes, Found)>, Error> {
@@ -270,7 +317,7 @@ impl Nodes for Connection {
     }
 
     fn watch_namespace_heads(&self) -> Items<WatchEvent> {
-        self.watch(is_head)
+        self.watch(Positions::new(), is_head)
     }
 
     async fn position_of(&self, partition: PartitionId) -> Result<Seq, Error> {

@@ -212,11 +212,12 @@ impl Hosted {
                 WatchEvent::Watching | WatchEvent::Restarted { .. } => continue,
             };
             let Some((name, Part::Head)) = Name::of_key(&key) else { continue };
+            let stored = Found { value: value.unwrap_or_default(), version };
             if let Some(service) = self.entries().get(&name).and_then(|entry| entry.service.as_ref()) {
-                service.namespace.note_head(version.0);
+                service.namespace.note_head(&stored);
             }
             if self.unload_after.is_some() {
-                let value = Bytes::copy_from_slice(&value.unwrap_or_default());
+                let value = Bytes::copy_from_slice(&stored.value);
                 self.observe(&name, Head::decode(&name, Found { value, version }));
             }
         }
