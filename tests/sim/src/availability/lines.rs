@@ -43,7 +43,7 @@ impl Lines {
             format!("lines: {} ms for a value; machine {far_machine} will be far", value_takes / MS)
         });
         ctx.network.thin_out(Some((value_bytes, value_takes)));
-        let (failovers, writes) = (world.viewleaders.failovers(), writers.done(PartitionId(0)));
+        let (failovers, writes) = (world.viewleaders.failovers(), writers.acknowledged(PartitionId(0)));
         Some(Lines { began: ctx.now, far_machine, failovers, writes })
     }
 
@@ -64,7 +64,8 @@ impl Lines {
             return Err("a primary was replaced, although all nodes work and all lines move".to_owned());
         }
         // One write is under way, and a follower may lack the one before.
-        let needed = (writers.done(PartitionId(0)) - self.writes + 2) as u64 * (u64::from(ctx.plan.replication) - 1);
+        let needed =
+            (writers.acknowledged(PartitionId(0)) - self.writes + 2) as u64 * (u64::from(ctx.plan.replication) - 1);
         if ctx.network.thin_values() > needed {
             return Err(format!("{} values have crossed the thin lines, where {needed} do", ctx.network.thin_values()));
         }

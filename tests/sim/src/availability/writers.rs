@@ -31,6 +31,7 @@ pub(super) struct Writer {
     load: PartitionLoad,
     /// How many of its keys it has written.
     done: usize,
+    acknowledged: usize,
     next_at: Micros,
     open: Option<Open>,
     attempts: u64,
@@ -51,7 +52,7 @@ impl Writers {
         };
         let writer = |partitions: Vec<PartitionId>, load| {
             let tags = partitions.iter().map(tag).collect();
-            Writer { partitions, tags, load, done: 0, next_at: 0, open: None, attempts: 0 }
+            Writer { partitions, tags, load, done: 0, acknowledged: 0, next_at: 0, open: None, attempts: 0 }
         };
         let single = count.ids().zip(&load.partitions).map(|(partition, load)| writer(vec![partition], *load));
         let short = PartitionLoad { keys: 1, value_bytes: 8, pause: TRANSACTION_PAUSE, delete_permille: 0 };
@@ -68,8 +69,8 @@ impl Writers {
     }
 
     /// How many single writes to this partition were acknowledged.
-    pub(super) fn done(&self, partition: PartitionId) -> usize {
-        self.0[partition.0 as usize].done
+    pub(super) fn acknowledged(&self, partition: PartitionId) -> usize {
+        self.0[partition.0 as usize].acknowledged
     }
 
     /// The writers that wait, each with its number, and since when it does.
@@ -102,6 +103,7 @@ impl Writers {
             return;
         }
         world.ctx.counts.answered += 1;
+        writer.acknowledged += 1;
         writer.done = writer.load.keys.min(writer.done + 1);
         writer.next_at = if writer.done < writer.load.keys { 0 } else { open.since + writer.load.pause };
         writer.open = None;
