@@ -15,7 +15,7 @@ impl Call {
             Call::CoordinationCoordinate => Needs::Permissions,
             Call::ScratchPrint | Call::ScratchSet | Call::ScratchGet | Call::ScratchList => Needs::Permissions,
             Call::RelayPing | Call::RelayClientTunnel => Needs::User,
-            Call::KvSizes | Call::LeadersGetView | Call::LeadersWatchView => Needs::User,
+            Call::KvSizes | Call::KvTopPartitions | Call::LeadersGetView | Call::LeadersWatchView => Needs::User,
             Call::LeadersStatus | Call::LeadersMoves => Needs::User,
             // A new host proves itself with a join token.
             Call::IdentityEnrol | Call::IdentityFollow => Needs::Permissions,

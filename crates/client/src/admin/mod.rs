@@ -11,4 +11,5 @@ pub(crate) mod reporter;
 pub(crate) mod restoration;
 pub(crate) mod security;
 pub(crate) mod status;
+pub(crate) mod top_partitions;
 pub(crate) mod verification;

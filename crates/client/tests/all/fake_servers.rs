@@ -351,6 +351,13 @@ impl v1::kv_server::Kv for FakeNode {
         Err(Status::unimplemented("no client asks for sizes"))
     }
 
+    async fn top_partitions(
+        &self,
+        _: Request<v1::TopPartitionsRequest>,
+    ) -> Result<Response<v1::TopPartitionsReply>, Status> {
+        Err(Status::unimplemented("this node is like one of version 0.6"))
+    }
+
     async fn hold_writes(&self, _: Request<v1::HoldWritesRequest>) -> Result<Response<v1::HoldWritesReply>, Status> {
         Err(Status::unimplemented("only backups need it"))
     }

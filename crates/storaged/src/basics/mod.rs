@@ -6,3 +6,4 @@ pub(crate) mod error;
 pub(crate) mod failure;
 pub(crate) mod identity;
 pub(crate) mod node_metrics;
+pub(crate) mod partition_traffic;

@@ -6,7 +6,8 @@ use crate::messaging::outbox::client::ClientOutbox;
 use crate::messaging::outbox::responses;
 use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::{AcceptedNode, Admission};
-use crate::routing::sizes;
+use crate::routing::heavy_keys::HeavyKeys;
+use crate::routing::{sizes, top_partitions};
 use crate::watches::{FeedInput, WatchHost, WatchStream};
 use daemon::connections::ConnectionHandle;
 use daemon::gate::Principal;
@@ -25,14 +26,15 @@ const UNREAD_MAX: Duration = Duration::from_secs(15);
 
 pub(crate) struct KvService {
     admission: Arc<Admission>,
+    heavy_keys: HeavyKeys,
 }
 
 impl KvService {
     pub(crate) fn new(admission: Arc<Admission>) -> KvService {
-        KvService { admission }
+        KvService { admission, heavy_keys: HeavyKeys::default() }
     }
 
-    fn node_for_watches(&self) -> Result<Arc<AcceptedNode>, Status> {
+    fn running_node(&self) -> Result<Arc<AcceptedNode>, Status> {
         let why = "no viewleader has accepted this node yet, or it is stopping; ask another node";
         self.admission.node().filter(|_| !self.admission.is_stopping()).cloned().ok_or_else(|| Status::unavailable(why))
     }
@@ -78,7 +80,7 @@ impl Kv for KvService {
         &self,
         request: Request<Streaming<v1::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (node, principal) = (self.node_for_watches()?, Principal::of(&request)?);
+        let (node, principal) = (self.running_node()?, Principal::of(&request)?);
         Ok(Response::new(WatchStream::single(node, principal, request.into_inner()).await?))
     }
 
@@ -86,7 +88,7 @@ impl Kv for KvService {
         &self,
         request: Request<Streaming<v1::WatchOrder>>,
     ) -> Result<Response<Self::WatchManyStream>, Status> {
-        let (node, principal) = (self.node_for_watches()?, Principal::of(&request)?);
+        let (node, principal) = (self.running_node()?, Principal::of(&request)?);
         Ok(Response::new(WatchStream::shared(node, principal, request.into_inner())))
     }
 
@@ -105,6 +107,14 @@ impl Kv for KvService {
             true => sizes::recent(node).await,
             false => sizes::exact(node).await,
         }))
+    }
+
+    async fn top_partitions(
+        &self,
+        request: Request<v1::TopPartitionsRequest>,
+    ) -> Result<Response<v1::TopPartitionsReply>, Status> {
+        let (node, mut principal) = (self.running_node()?, Principal::of(&request)?);
+        Ok(Response::new(top_partitions::of(&node, &self.heavy_keys, &mut principal).await))
     }
 
     async fn hold_writes(

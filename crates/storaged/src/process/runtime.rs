@@ -5,6 +5,7 @@ use crate::basics::config::Config;
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
 use crate::basics::identity::AcceptedIdentity;
+use crate::basics::partition_traffic::PartitionTraffic;
 use crate::control::ViewleaderEvent;
 use crate::control::storage_report::{StorageCounter, StorageReport};
 use crate::control::view_installer::ViewInstaller;
@@ -93,6 +94,7 @@ impl NodeRuntime {
         let outboxes = Arc::new(PeerOutboxes::default());
         let promises = Arc::new(PromiseCounter::new(identity.incarnation));
         let voucher = Arc::new(Voucher::default());
+        let traffic = Arc::new(PartitionTraffic::new(config.shards));
         let (handles, queues): (Vec<_>, Vec<_>) = (0..config.shards).map(|_| ShardHandle::channel()).unzip();
         let shards = Shards::new(handles);
 
@@ -123,6 +125,7 @@ impl NodeRuntime {
                 promises: promises.clone(),
                 voucher: voucher.clone(),
                 reports: reports.clone(),
+                traffic: traffic.clone(),
                 session_state: session_state.clone(),
                 fencing_tokens: fencing_tokens.clone(),
                 failure: failure.clone(),
@@ -174,6 +177,7 @@ impl NodeRuntime {
             view: durable_view.subscribe(),
             voucher,
             reports: reports.clone(),
+            traffic,
             session_state,
             peers: peers.clone(),
             streams: streams.clone(),

@@ -4,6 +4,7 @@
 
 use crate::basics::clock::Clock;
 use crate::basics::identity::AcceptedIdentity;
+use crate::basics::partition_traffic::PartitionTraffic;
 use crate::messaging::reply_to::refusal;
 use crate::messaging::reports::Reports;
 use crate::messaging::session_state::SessionState;
@@ -28,6 +29,7 @@ pub(crate) struct AcceptedNode {
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) voucher: Arc<Voucher>,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) traffic: Arc<PartitionTraffic>,
     pub(crate) session_state: Arc<SessionState>,
     pub(crate) peers: Arc<PeerStreams>,
     /// For requests that another node must answer.

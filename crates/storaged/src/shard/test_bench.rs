@@ -4,6 +4,7 @@ use super::{Shard, ShardContext};
 use crate::basics::clock::{Clock, Moment};
 use crate::basics::failure::NodeFailure;
 use crate::basics::identity::AcceptedIdentity;
+use crate::basics::partition_traffic::PartitionTraffic;
 use crate::messaging::apply_scope::ApplyScope;
 use crate::messaging::client_request::ClientRequest;
 use crate::messaging::outbox::client::ClientOutbox;
@@ -179,6 +180,7 @@ impl Bench {
             promises: Arc::new(PromiseCounter::new(Incarnation(1))),
             voucher: Arc::default(),
             reports: reports.clone(),
+            traffic: Arc::new(PartitionTraffic::new(1)),
             session_state: Arc::default(),
             fencing_tokens: Arc::default(),
             failure: failure.clone(),

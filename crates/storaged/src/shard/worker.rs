@@ -4,6 +4,7 @@ use crate::basics::clock::{Clock, Moment};
 use crate::basics::failure::NodeFailure;
 use crate::basics::identity::AcceptedIdentity;
 use crate::basics::node_metrics::ShardMetrics;
+use crate::basics::partition_traffic::PartitionTraffic;
 use crate::messaging::fencing_tokens::FencingTokens;
 use crate::messaging::outbox::peer::PeerOutboxes;
 use crate::messaging::promise_counter::PromiseCounter;
@@ -76,6 +77,7 @@ pub(crate) struct ShardContext {
     pub(crate) promises: Arc<PromiseCounter>,
     pub(crate) voucher: Arc<Voucher>,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) traffic: Arc<PartitionTraffic>,
     pub(crate) session_state: Arc<SessionState>,
     pub(crate) fencing_tokens: Arc<FencingTokens>,
     pub(crate) failure: Arc<NodeFailure>,

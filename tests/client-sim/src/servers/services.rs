@@ -95,6 +95,13 @@ impl Kv for Keys {
         Ok(Response::new(v1::SizesReply::default()))
     }
 
+    async fn top_partitions(
+        &self,
+        _: Request<v1::TopPartitionsRequest>,
+    ) -> Result<Response<v1::TopPartitionsReply>, Status> {
+        Err(Status::unimplemented("no program here asks for them"))
+    }
+
     async fn hold_writes(&self, _: Request<v1::HoldWritesRequest>) -> Result<Response<v1::HoldWritesReply>, Status> {
         Err(Status::unimplemented("no program here makes backups"))
     }

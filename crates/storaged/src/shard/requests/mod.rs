@@ -6,7 +6,7 @@ pub(super) mod state;
 
 use super::pending_requests::{PendingRequest, ReadKeys};
 use super::waiting_room::{Parked, Reason, WaitConditions};
-use super::worker::{BURST_BYTES_MAX, Shard};
+use super::worker::{BURST_BYTES_MAX, Shard, ShardContext};
 use crate::messaging::client_request::ClientRequest;
 use crate::messaging::outbox::responses::REUSED_ID;
 use crate::messaging::reply_to::{ReplyTo, refusal};
@@ -74,6 +74,8 @@ impl Shard {
         digest: Option<RequestDigest>,
     ) {
         let ClientRequest { partition, operation, deadline, vouched_term, .. } = request;
+        let ShardContext { traffic, index, view, .. } = &self.context;
+        traffic.count(*index, self.now, partition, &operation, view.partition_count);
         let handle = self.requests.pending.insert(PendingRequest {
             reply_to,
             partition,
