@@ -44,7 +44,7 @@ FINE = verdict("fine", "Everything is all right.", "Every key can be read and wr
 
 def node(number, zone, address, **changes):
     return dict(id=number, address=f"{address}:38000", zone=zone, weight=100, alive=True, duty="active", arriving=0,
-                low_space=False, silent_since=None, requests=15_800 + 37 * number) | changes
+                low_space=False, silent_since=None, requests=15_800 + 37 * number, room_bytes=(310 - 7 * (number % 40)) << 30) | changes
 
 
 def traffic(now, dip=None):
@@ -63,6 +63,8 @@ def cluster(nodes, partitions, epoch, history=(), **changes):
     for one in nodes:
         count = held[one["id"]]
         one |= dict(partitions=count, primaries=led[one["id"]], keys=round(count * 156.3), bytes=count * PARTITION_BYTES)
+        if not one["alive"]:
+            one["room_bytes"] = None
     past = [dict(first=e, last=last, at=now - ago, text=text, trouble="died" in text) for e, last, ago, text in history]
     dip = next((entry["at"] for entry in past if entry["trouble"]), None)
     return dict(
@@ -126,7 +128,7 @@ def no_majority():
     for member in message["viewleaders"]:
         member["role"] = "follower" if member["id"] == 2 else "unreachable"
     return message | {"from": "v2", "verdict": said, "traffic": [], "alone_since": message["time"] - 12_000,
-                      "nodes": [one | dict(keys=None, bytes=None, requests=None) for one in message["nodes"]]}
+                      "nodes": [one | dict(keys=None, bytes=None, room_bytes=None, requests=None) for one in message["nodes"]]}
 
 
 def outage():
@@ -168,8 +170,31 @@ def many():
     return cluster(nodes, partitions, 42, history, verdict=said)
 
 
+def long_zones():
+    zones = [f"europe-west3-frankfurt-datacenter-{letter}" for letter in "abc"]
+    nodes = [node(i + 1, zones[i % 3], f"10.0.{i % 3 + 1}.{i // 3 + 2}", requests=1_500 + 7 * i) for i in range(30)]
+    nodes[21] |= dict(low_space=True, room_bytes=0)
+    dice = random.Random(3)
+    partitions = [[1 + (i + k) % 3 + 3 * dice.randrange(10) for k in range(3)] for i in range(4096)]
+    history = [(41, 41, 2 * DAY, "4,096 partitions were placed on 30 nodes"), (1, 40, 2 * DAY, "30 nodes joined")]
+    return cluster(nodes, partitions, 41, history)
+
+
+def top_partitions(message: dict) -> dict:
+    """The event with the largest and busiest partitions. Nodes from n29 on are of an earlier version."""
+    def row(partition: int, factor: float, label: str = "–") -> dict:
+        return dict(partition=partition, primary=message["partitions"][partition][0], keys=round(156 * factor),
+                    bytes=round(PARTITION_BYTES * factor), reads=round(148 * factor), writes=round(37 * factor),
+                    key=None if label[0] in "–(" else label, label=label)
+
+    alive = [one["id"] for one in message["nodes"] if one["alive"]]
+    return dict(busiest=[row(77, 41, "config/flags"), row(203, 6, "(a key that you may not read)"), row(5, 1.2), row(140, 1.1), row(9, 1.08)],
+                largest=[row(131, 212, "orders:{acme}…"), row(18, 9, "_etcd/{shop}…"), row(250, 1.2), row(64, 1.1), row(3, 1.08)],
+                unanswered=[i for i in alive if i >= 29], versions={i: "0.7.0" for i in alive if i < 29})
+
+
 SCENES = dict(healthy=healthy, dead=dead, replacing=replacing, no_majority=no_majority, outage=outage, draining=draining,
-              many=many, cut_off=dead)
+              many=many, long_zones=long_zones, cut_off=dead)
 
 
 # ------------------------------------------------------------------------------------------------ a viewleader's HTTP port
@@ -200,6 +225,8 @@ def serve(scene):
             try:
                 while True:
                     self.wfile.write(f"data: {json.dumps(message)}\n\n".encode())
+                    if message.get("all"):
+                        self.wfile.write(f"event: top_partitions\ndata: {json.dumps(top_partitions(message))}\n\n".encode())
                     if scene == "cut_off":
                         time.sleep(60)
                     time.sleep(0.5)
@@ -272,14 +299,14 @@ def main(what="readme", place=None, *only):
         if what == "readme":
             file = TOP / "docs/console.png"
             # GitHub shows about 900 pixels.
-            browser.picture(serve("replacing"), file, 1320, 870, 0.75, dark=False)
+            browser.picture(serve("replacing"), file, 1320, 1115, 0.75, dark=False)
             # Fewer colours make a much smaller file.
             subprocess.run(["pngquant", "--force", "--nofs", "--strip", "--output", file, "160", file], check=True)
             return
         Path(place).mkdir(parents=True, exist_ok=True)
         for scene in only or SCENES:
             wait = 4.5 if scene == "cut_off" else 1.2
-            for size, width, height, scale in [("desktop", 1400, 1080, 1), ("phone", 390, 2100, 1)]:
+            for size, width, height, scale in [("desktop", 1400, 1700, 1), ("phone", 390, 2600, 1)]:
                 for dark in (False, True):
                     name = f"{scene}-{size}-{'dark' if dark else 'light'}.png"
                     browser.picture(serve(scene), Path(place) / name, width, height, scale, dark, wait, FIND_A_KEY if scene == "dead" else "")

@@ -77,6 +77,10 @@ impl Admin {
         self.in_time(self.leaders.status_without_majority()).await
     }
 
+    pub(crate) fn partition_survey(&self) -> client::PartitionSurvey {
+        self.leaders.partition_survey()
+    }
+
     pub(crate) async fn users(&self) -> Result<Users, Failure> {
         self.in_time(self.leaders.users()).await
     }

@@ -10,13 +10,15 @@
 //! Any viewleader serves the page. When its viewleader dies, the page in the browser continues with another one. So members
 //! answer pages that came from other members, and no other pages ([`origins`]).
 //!
-//! [`feed`] collects the state of the cluster only while a page is open, and only once for all pages.
+//! [`feed`] collects the state of the cluster only while a page is open, and only once for all pages. The largest and
+//! busiest partitions are collected for each page apart, because they name keys ([`top_partitions`]).
 
 mod difference;
 mod feed;
 mod keys;
 mod origins;
 mod page;
+mod top_partitions;
 
 use crate::services::LeadersService;
 use axum::Router;
@@ -47,13 +49,15 @@ struct Console {
     watchers: mpsc::Sender<feed::Watcher>,
     /// One permit for each page that watches.
     places: Arc<Semaphore>,
+    survey: top_partitions::SharedSurvey,
 }
 
 /// Serves the console until `stopping`.
 pub(crate) fn router(service: LeadersService, stopping: CancellationToken) -> Router {
     let (watchers, joining) = mpsc::channel(WATCHERS_MAX);
     tokio::spawn(feed::run(service.clone(), joining, stopping));
-    let console = Console { service, watchers, places: Arc::new(Semaphore::new(WATCHERS_MAX)) };
+    let places = Arc::new(Semaphore::new(WATCHERS_MAX));
+    let console = Console { service, watchers, places, survey: top_partitions::SharedSurvey::default() };
     Router::new()
         .route("/", get(show_page))
         .route("/console/events", get(watch))
@@ -98,11 +102,17 @@ async fn watch(
         return (StatusCode::SERVICE_UNAVAILABLE, why).into_response();
     };
     let (messages, waiting) = mpsc::channel(MESSAGES_WAITING_MAX);
+    let mut partitions =
+        Some(top_partitions::send(console.service, console.survey, principal.clone(), messages.downgrade()));
     // Fails only if this viewleader is stopping. Then the stream ends at once.
     let _stopping = console.watchers.send(messages).await;
     let denied = async move { principal.until_denied(&Action::Operate).await };
     let events = ReceiverStream::new(waiting).take_until(denied).map(move |message: Bytes| {
         let _held = &place;
+        // The first event is always the whole state.
+        if let Some(partitions) = partitions.take() {
+            tokio::spawn(partitions);
+        }
         Ok::<_, Infallible>(message)
     });
     let headers =

@@ -19,9 +19,11 @@ const FILES: &[(&str, &str, &str)] = &[
     ("keys.js", SCRIPT, include_str!("page/keys.js")),
     ("lists.js", SCRIPT, include_str!("page/lists.js")),
     ("nodes.js", SCRIPT, include_str!("page/nodes.js")),
+    ("partitions.js", SCRIPT, include_str!("page/partitions.js")),
     ("ring.js", SCRIPT, include_str!("page/ring.js")),
     ("rows.js", SCRIPT, include_str!("page/rows.js")),
     ("sha1.js", SCRIPT, include_str!("page/sha1.js")),
+    ("sorting.js", SCRIPT, include_str!("page/sorting.js")),
     ("tenants.js", SCRIPT, include_str!("page/tenants.js")),
 ];
 

@@ -182,6 +182,7 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, facts: &Facts, now
             "partitions": load.replicas, "primaries": if info.alive { load.primaries } else { 0 },
             "arriving": known.arriving, "group": known.group,
             "keys": size.map(|size| size.keys), "bytes": size.map(|size| size.bytes),
+            "room_bytes": memory.filter(|_| info.alive).and_then(|memory| memory.leader.heartbeats().room_bytes(info.id)),
             "requests": memory.map(|memory| memory.traffic.requests(info.id)),
         })
     };

@@ -127,3 +127,39 @@ fn show_a_hostile_lock(playground: &Playground) -> Result<()> {
         .await_text("#key-facts", |text| text.starts_with("a hash with 1 field") && text.ends_with("expires in 3 h"))?;
     Ok(())
 }
+
+/// Guards against nodes that are missing in a long list, against zones that cover the next column, and against a key that
+/// becomes markup.
+#[test]
+#[ignore = "slow: needs Chromium and its driver"]
+fn all_nodes_are_listed_in_any_order_with_the_largest_key() -> Result<()> {
+    let zone = ("DHT_ZONE", "europe-west3-frankfurt-datacenter-with-a-name-that-goes-on-and-on-a");
+    let playground = Playground::start(&["--leaders", "1", "--storage", "14"], &[e2e::FEW_PARTITIONS[0], zone])?;
+    list_and_sort(&playground).with_context(|| playground.log_tails())
+}
+
+fn list_and_sort(playground: &Playground) -> Result<()> {
+    let browser = Browser::start()?;
+    browser.open(&format!("http://{}/", playground.of(Role::Viewleader)?.remove(0).http))?;
+    browser.await_text("#node-rows", |text| text.matches(env!("CARGO_PKG_VERSION")).count() == 14)?;
+    browser.await_text("#node-rows tr:last-child [data-f=free]", |text| text.ends_with("iB"))?;
+    browser.await_text("#node-rows [data-f=zone]", |text| text.starts_with("europe"))?;
+    let overflowing =
+        "[...document.querySelectorAll('#node-rows td')].filter(td => td.scrollWidth > td.clientWidth).length";
+    ensure!(browser.evaluate(overflowing)? == 0, "a cell covers its neighbour");
+    let sort_by = |column: &str| {
+        browser.evaluate(&format!("document.querySelector('#nodes th [value={column}]').click()"))?;
+        browser.evaluate("[...document.querySelectorAll('#node-rows tr')].map(row => row.dataset.key).join()")
+    };
+    ensure!(sort_by("name")? == "1,2,3,4,5,6,7,8,9,10,11,12,13,14");
+    ensure!(sort_by("name")? == "14,13,12,11,10,9,8,7,6,5,4,3,2,1");
+
+    let key = "<img src=x>";
+    ensure!(e2e::dhtctl_commands::command(&playground.leaders()?, "setr").args([key, key]).output()?.status.success());
+    browser.await_text("#largest-rows [data-f=key]", |text| text == key)?;
+    sort_by("keys")?;
+    browser.await_text("#node-rows [data-f=keys]", |text| text == "1")?;
+    sort_by("keys")?;
+    browser.await_text("#node-rows [data-f=keys]", |text| text == "0")?;
+    Ok(())
+}

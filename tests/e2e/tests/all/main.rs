@@ -39,6 +39,7 @@ mod shared_watch_streams;
 mod sick_servers;
 mod stale_copies;
 mod stopped_clusters;
+mod top_partitions;
 mod undo;
 mod users;
 mod verification;

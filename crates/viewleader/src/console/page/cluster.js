@@ -16,7 +16,7 @@ function merge(known, news, key, gone = []) {
 /** Takes in a message. Returns the partitions that got another primary, each with the former one. */
 export function learn({ all, nodes = [], history = [], traffic = [], tenants = [], gone = {}, partitions, ...rest }) {
   const moved = new Map(), before = cluster.partitions;
-  if (all) Object.assign(cluster, { nodes: [], history: [], traffic: [], tenants: [] });
+  if (all) Object.assign(cluster, { nodes: [], history: [], traffic: [], tenants: [], top: undefined });
   cluster.nodes = merge(cluster.nodes, nodes, "id", gone.nodes).sort((a, b) => a.id - b.id);
   cluster.history = merge(cluster.history, history, "first", gone.history).sort((a, b) => b.first - a.first);
   cluster.traffic = merge(cluster.traffic, traffic, "second").sort((a, b) => a.second - b.second).slice(-SECONDS_MAX);

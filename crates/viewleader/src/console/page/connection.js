@@ -13,13 +13,13 @@ export function learnOrigins(addresses) {
   at = Math.max(0, origins.indexOf(current));
 }
 
-/** Calls `receive` with each message, from now on. */
-export function connect(receive) {
+/** Calls `receive` with each message, and `receiveTop` with each list of the largest and busiest partitions, from now on. */
+export function connect(receive, receiveTop) {
   const next = () => {
     source.close();
     clearTimeout(watchdog);
     at = (at + 1) % origins.length;
-    setTimeout(() => connect(receive), ++failed % origins.length ? 0 : PAUSE_MS);
+    setTimeout(() => connect(receive, receiveTop), ++failed % origins.length ? 0 : PAUSE_MS);
   };
   const wait = () => {
     clearTimeout(watchdog);
@@ -31,6 +31,7 @@ export function connect(receive) {
     wait();
     receive(JSON.parse(data));
   };
+  source.addEventListener("top_partitions", ({ data }) => receiveTop(JSON.parse(data)));
   source.onerror = next;
   wait();
 }

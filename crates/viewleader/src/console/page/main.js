@@ -6,6 +6,7 @@ import { span } from "./format.js";
 import { browseKeys } from "./keys.js";
 import { showAlarms, showBackups, showFronts, showHistory, showLocks, showTraffic, showViewleaders } from "./lists.js";
 import { showNodes } from "./nodes.js";
+import { showPartitions } from "./partitions.js";
 import * as ring from "./ring.js";
 import { $, put, putWithCode } from "./rows.js";
 import { sha1 } from "./sha1.js";
@@ -45,6 +46,7 @@ function render() {
   if (document.hidden) return;
   showAlarms(cluster);
   showNodes(cluster);
+  showPartitions(cluster);
   showFronts(cluster);
   showTenants(cluster);
   showBackups(cluster);
@@ -78,6 +80,9 @@ connect(message => {
   ring.fly(learn(message));
   learnOrigins(cluster.viewleaders.map(member => member.http).filter(Boolean));
   document.querySelector("main").hidden = false;
+  show();
+}, top => {
+  cluster.top = top;
   show();
 });
 setInterval(show, 1000);

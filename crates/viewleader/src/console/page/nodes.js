@@ -1,27 +1,42 @@
-// The storage nodes: a row for each, or small squares and a few rows if there are many.
+// The storage nodes: a row for each, and small squares as an overview if there are many.
 
 import { counted, nodeName, number, size, span } from "./format.js";
 import { light } from "./ring.js";
 import { $, put, rows } from "./rows.js";
+import { byText, largestFirst, sortable } from "./sorting.js";
 
 const ROWS_MAX = 12, ZONES_MAX = 6;
 let chosen = 0;                   // the node whose partitions the ring shows alone
 let shown;
+
+const trouble = node => 4 * (!node.alive || !!node.sickness) + 2 * (node.duty !== "active") + !!(node.arriving || node.low_space);
+const versionOf = node => shown.top?.versions[node.id];
+const sorted = sortable($("nodes"), {
+  name: byText(node => nodeName(node.id)),
+  state: largestFirst(trouble),
+  zone: byText(node => node.zone),
+  partitions: largestFirst(node => node.partitions),
+  primaries: largestFirst(node => node.primaries),
+  keys: largestFirst(node => node.keys),
+  size: largestFirst(node => node.bytes),
+  free: { ...largestFirst(node => node.room_bytes), ascending: true },
+  requests: largestFirst(node => node.alive ? node.requests : null),
+  version: byText(versionOf),
+}, () => {
+  $("node-list").scrollTop = 0;
+  showNodes(shown);
+});
 
 export function showNodes(cluster) {
   shown = cluster;
   const { nodes, lanes, laneOf } = cluster, many = nodes.length > ROWS_MAX;
   if (!cluster.byId.has(chosen)) chosen = 0;
   const colour = node => `var(--n${lanes[laneOf.get(node.id)].colour})`;
-  const weight = node => 8 * (!node.alive || !!node.sickness) + 4 * (node.id === chosen) + 2 * (node.duty !== "active") + !!(node.arriving || node.low_space);
-  const listed = many ? [...nodes].sort((a, b) => weight(b) - weight(a) || b.bytes - a.bytes).slice(0, 4) : nodes;
   const alive = nodes.filter(node => node.alive).length;
-  put($("nodes-sum"), details(cluster.byId.get(chosen)) || `${number(alive)} of ${number(nodes.length)} alive`
-    + (many ? "; in rows: those with news, then the fullest" : ""));
-  $("nodes").style.setProperty("--rows", Math.max(4, listed.length));        // room for one more, without a jump
+  put($("nodes-sum"), details(cluster.byId.get(chosen)) || `${number(alive)} of ${number(nodes.length)} alive`);
   put($("safety"), safety(cluster));
   showCells(many ? nodes : [], colour);
-  rows("node-rows", listed, node => node.id, (node, row) => {
+  rows("node-rows", sorted(nodes), node => node.id, (node, row) => {
     const share = filled(node), bar = row.querySelector(".bar");
     row.className = !node.alive ? "dead" : node.low_space || node.sickness ? "full" : "";
     row.style.setProperty("--colour", colour(node));
@@ -29,7 +44,8 @@ export function showNodes(cluster) {
     bar.hidden = share === undefined;
     bar.firstElementChild.style.width = `${share}%`;
     return { name: nodeName(node.id), state: state(node, cluster.now), zone: node.zone || "–", partitions: number(node.partitions),
-      primaries: number(node.primaries), keys: number(node.keys), size: size(node.bytes), requests: node.alive ? number(node.requests) : "–" };
+      primaries: number(node.primaries), keys: number(node.keys), size: size(node.bytes), free: size(node.room_bytes),
+      requests: node.alive ? number(node.requests) : "–", version: versionOf(node) ?? "–" };
   });
   $("stuck").hidden = !cluster.stuck?.length;
   rows("stuck", cluster.stuck || [], text => text, text => ({ text }));
@@ -87,10 +103,11 @@ const nodeAt = event => Number(event.target.closest?.("#node-rows tr, #cells but
 for (const kind of ["pointerover", "focusin"]) $("nodes").addEventListener(kind, event => light(nodeAt(event) || chosen));
 for (const kind of ["pointerleave", "focusout"]) $("nodes").addEventListener(kind, () => light(chosen));
 $("nodes").addEventListener("click", event => {
-  if (!event.target.closest("button")) return;
+  if (!event.target.closest("button") || !nodeAt(event)) return;
   chosen = chosen === nodeAt(event) ? 0 : nodeAt(event);
   light(chosen);
   showNodes(shown);
+  $("node-rows").querySelector("[aria-pressed=true]")?.scrollIntoView({ block: "nearest" });
 });
 $("cells").addEventListener("keydown", event => {              // one stop for the tab key, arrows inside
   const to = { ArrowRight: "nextElementSibling", ArrowLeft: "previousElementSibling" }[event.key];

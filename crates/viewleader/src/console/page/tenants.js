@@ -2,18 +2,18 @@
 
 import { counted, latency, number, perSecond, size } from "./format.js";
 import { $, put, rows } from "./rows.js";
+import { byText, largestFirst, sortable } from "./sorting.js";
 
 const ROWS_MAX = 200;
 const TROUBLES = ["full", "throttled", "nearly full", "not loaded"];      // the worst first
 
 const calls = usage => usage.reads_per_minute + usage.writes_per_minute;
-const largest = field => (a, b) => b.usage[field] - a.usage[field];
-const rank = tenant => tenant.trouble ? TROUBLES.indexOf(tenant.trouble) : TROUBLES.length;
-const byName = (a, b) => a.name.localeCompare(b.name, "en", { numeric: true });
+const largest = field => largestFirst(tenant => tenant.usage[field]);
+const severity = tenant => tenant.trouble ? TROUBLES.length - TROUBLES.indexOf(tenant.trouble) : 0;
 
-const ORDERS = {
-  name: byName,
-  state: (a, b) => rank(a) - rank(b) || calls(b.usage) - calls(a.usage),
+const COLUMNS = {
+  name: byText(tenant => tenant.name),
+  state: { ...largestFirst(severity), ties: (a, b) => calls(b.usage) - calls(a.usage) },
   size: largest("used_bytes"),
   quota: largest("quota_bytes"),
   reads: largest("reads_per_minute"),
@@ -23,7 +23,8 @@ const ORDERS = {
   p99: largest("p99_us"),
 };
 
-let order = "state";
+/** `browseTenants` sets it before the first message arrives. */
+let sorted;
 
 function troubleOf(usage) {
   if (!usage.quota_bytes) return "not loaded";
@@ -50,9 +51,8 @@ export function showTenants({ tenants }) {
   const filter = $("tenant").value.trim().toLowerCase();
   const all = tenants.map(tenant => ({ ...tenant, trouble: troubleOf(tenant.usage) }));
   const matching = all.filter(({ name, trouble }) => name.toLowerCase().includes(filter) || trouble.includes(filter));
-  matching.sort((a, b) => ORDERS[order](a, b) || byName(a, b));
   put($("namespaces-sum"), summary(all, matching));
-  rows("namespace-rows", matching.slice(0, ROWS_MAX), tenant => tenant.name, ({ name, usage, trouble }, row) => {
+  rows("namespace-rows", sorted(matching).slice(0, ROWS_MAX), tenant => tenant.name, ({ name, usage, trouble }, row) => {
     row.className = trouble ? "held" : "";
     return {
       name, state: trouble || activity(usage), size: size(usage.used_bytes), quota: size(usage.quota_bytes),
@@ -69,13 +69,5 @@ export function browseTenants(show) {
     show();
   };
   $("tenant").addEventListener("input", update);
-  const buttons = $("namespaces").querySelectorAll("th button");
-  for (const button of buttons) {
-    button.addEventListener("click", () => {
-      order = button.value;
-      for (const other of buttons) other.parentElement.removeAttribute("aria-sort");
-      button.parentElement.setAttribute("aria-sort", order === "name" ? "ascending" : "descending");
-      update();
-    });
-  }
+  sorted = sortable($("namespaces"), COLUMNS, update);
 }

@@ -1,8 +1,9 @@
-//! `top`: nodes, requests, namespaces and moves, live. [`page`] draws them.
+//! `top`: nodes, requests, partitions, namespaces and moves, live. [`page`] draws them.
 //!
 //! The figures are those of the web console, but they come from calls that every user may make.
 
 mod page;
+mod partitions;
 mod short_names;
 mod tenants;
 mod view;
@@ -13,9 +14,9 @@ use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format};
 use crate::terminal::waiting;
 use clap::Args;
-use client::{ClusterStatus, Moves, StatusDetails};
+use client::PartitionSurvey;
 use daemon::{Exit, Failure};
-use page::Page;
+use page::{Figures, Page};
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use serde_json::{Value, json};
@@ -29,7 +30,9 @@ use view::View;
 const REFRESH_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) const HELP: &str = "Keys: q quits, the arrows scroll, / filters the namespaces, and s sorts them. Without a terminal, one page is printed.\n\n\
-    Requests are counted and timed at the storage nodes, so the way from and to the client is not included.";
+    Requests are counted and timed at the storage nodes, so the way from and to the client is not included.\n\n\
+    The busiest and the largest partitions are shown with the key or hash tag that accounts for most of their requests or bytes, if \
+    there is one and you may read it.";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TopFlags {
@@ -42,46 +45,49 @@ pub(crate) struct TopFlags {
 pub(crate) async fn run(globals: &GlobalFlags, flags: &TopFlags) -> Result<Exit, Failure> {
     let admin = Admin::new(globals, &flags.cluster)?;
     let view = View { selection: flags.selection.clone(), ..View::default() };
-    let ((status, details), moves) = tokio::try_join!(admin.status_in_detail(), admin.moves())?;
-    let health = health(&status, &details);
+    let survey = admin.partition_survey();
+    let figures = fetch(&admin, &survey).await?;
+    let health = health(&figures.status, &figures.details);
     let is_live = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
     if globals.output != Format::Table || !is_live {
         return output::print(
             globals.output,
-            || Page::new(&status, &details, &moves, &view).to_text(),
-            || as_json(&status, &details, health, &moves, &view.selection),
+            || Page::new(&figures, &view).to_text(),
+            || as_json(&figures, health, &view.selection),
             || vec![health.to_owned()],
         );
     }
     let cannot = |error: std::io::Error| Failure::unavailable(format!("cannot use this terminal: {error}"));
     waiting::end();
     let mut terminal = ratatui::try_init().map_err(cannot)?;
-    let outcome = watch(&mut terminal, &admin, (status, details), moves, view).await;
+    let outcome = watch(&mut terminal, &admin, &survey, figures, view).await;
     ratatui::restore();
     outcome.map_err(cannot)
 }
 
-async fn fetch(admin: &Admin) -> Result<((ClusterStatus, StatusDetails), Moves), Failure> {
-    tokio::try_join!(admin.status_in_detail(), admin.moves())
+async fn fetch(admin: &Admin, survey: &PartitionSurvey) -> Result<Figures, Failure> {
+    let ((status, details), moves) = tokio::try_join!(admin.status_in_detail(), admin.moves())?;
+    let partitions = survey.ask(status.cluster, status.nodes.iter().map(|node| &node.info)).await;
+    Ok(Figures { status, details, moves, partitions })
 }
 
 async fn watch(
     terminal: &mut DefaultTerminal,
     admin: &Admin,
-    (mut status, mut details): (ClusterStatus, StatusDetails),
-    mut moves: Moves,
+    survey: &PartitionSurvey,
+    mut figures: Figures,
     mut view: View,
 ) -> std::io::Result<Exit> {
     let mut events = read_events();
     let mut failure = None;
     let fetch_soon = || async {
         tokio::time::sleep(REFRESH_EVERY).await;
-        fetch(admin).await
+        fetch(admin, survey).await
     };
     let mut next = Box::pin(fetch_soon());
     loop {
         terminal.draw(|frame| {
-            let page = Page::new(&status, &details, &moves, &view);
+            let page = Page::new(&figures, &view);
             Page { failure: failure.as_deref(), is_live: true, ..page }.draw(frame);
         })?;
         // Keys are answered at once, also while the cluster is not.
@@ -90,7 +96,7 @@ async fn watch(
                 next = Box::pin(fetch_soon());
                 match fetched {
                     Ok(fetched) => {
-                        ((status, details), moves) = fetched;
+                        figures = fetched;
                         failure = None;
                     }
                     Err(why) => failure = Some(why.message),
@@ -100,7 +106,7 @@ async fn watch(
                 None => return Ok(Exit::Done),
                 Some(Event::Key(key)) if quits(&key, &view) => return Ok(Exit::Done),
                 Some(Event::Key(key)) => {
-                    let rows = view.selection.apply(&details.tasks, None).len().max(status.nodes.len());
+                    let rows = view.selection.apply(&figures.details.tasks, None).len().max(figures.status.nodes.len());
                     view.press(key.code, rows);
                 }
                 Some(_) => {}
@@ -134,13 +140,8 @@ fn with_usage(field: &str, value: &str, usage: Usage) -> Value {
     fields
 }
 
-fn as_json(
-    status: &ClusterStatus,
-    details: &StatusDetails,
-    health: &str,
-    moves: &Moves,
-    selection: &Selection,
-) -> Value {
+fn as_json(figures: &Figures, health: &str, selection: &Selection) -> Value {
+    let Figures { status, details, moves, partitions } = figures;
     let now = status.traffic.last().copied().unwrap_or_default();
     let node = |node: &client::NodeStatus| {
         json!({
@@ -153,6 +154,7 @@ fn as_json(
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
         "fronts": fronts(details).map(|front| with_usage("address", &front.address, front.usage())).collect::<Vec<_>>(),
         "namespaces": selection.apply(&details.tasks, None).into_iter().map(|(name, usage)| with_usage("name", name, usage)).collect::<Vec<_>>(),
+        "top_partitions": partitions.to_json(),
         "moves": { "underway": moves.underway.len(), "planned": moves.planned.len() },
     })
 }

@@ -1,5 +1,6 @@
 //! Draws the page of `top`. It fits into 80 columns and 24 lines, and uses more if there is more.
 
+use super::partitions;
 use super::short_names::shortened;
 use super::tenants::{Order, state};
 use super::view::View;
@@ -7,7 +8,7 @@ use crate::commands::inspection::leaders::role;
 use crate::commands::inspection::nodes::{duty_name, while_alive};
 use crate::commands::inspection::status::fronts;
 use bytesize::ByteSize;
-use client::{ClusterStatus, Move, Moves, NodeStatus, StatusDetails};
+use client::{ClusterStatus, Move, Moves, NodeStatus, StatusDetails, TopPartitions};
 use ratatui::backend::TestBackend;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Style, Stylize};
@@ -31,11 +32,20 @@ const FIGURES_COLUMNS: u16 = 68;
 const NODE_COLUMNS: u16 = 58;
 const FRONT_COLUMNS: u16 = 57;
 
+/// What the servers have said.
+pub(super) struct Figures {
+    pub(super) status: ClusterStatus,
+    pub(super) details: StatusDetails,
+    pub(super) moves: Moves,
+    pub(super) partitions: TopPartitions,
+}
+
 #[derive(Clone, Copy)]
 pub(super) struct Page<'a> {
     pub(super) status: &'a ClusterStatus,
     pub(super) details: &'a StatusDetails,
     pub(super) moves: &'a Moves,
+    pub(super) partitions: &'a TopPartitions,
     pub(super) view: &'a View,
     /// Why the figures are old.
     pub(super) failure: Option<&'a str>,
@@ -43,13 +53,8 @@ pub(super) struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    pub(super) fn new(
-        status: &'a ClusterStatus,
-        details: &'a StatusDetails,
-        moves: &'a Moves,
-        view: &'a View,
-    ) -> Page<'a> {
-        Page { status, details, moves, view, failure: None, is_live: false }
+    pub(super) fn new(Figures { status, details, moves, partitions }: &'a Figures, view: &'a View) -> Page<'a> {
+        Page { status, details, moves, partitions, view, failure: None, is_live: false }
     }
 
     fn namespaces(self) -> Vec<(&'a str, Usage)> {
@@ -58,7 +63,11 @@ impl<'a> Page<'a> {
 
     /// The page as text, large enough for all nodes and namespaces.
     pub(super) fn to_text(self) -> String {
-        let lines = self.heights().into_iter().fold(15, u16::saturating_add).max(LINES_MIN);
+        let lines = self
+            .heights()
+            .into_iter()
+            .fold(15 + partitions::height(self.partitions), u16::saturating_add)
+            .max(LINES_MIN);
         let longest_name = self.namespaces().iter().map(|(name, _)| name.len().min(200) as u16).max();
         let columns = COLUMNS.max(longest_name.unwrap_or(0) + FIGURES_COLUMNS);
         let Ok(mut terminal) = Terminal::new(TestBackend::new(columns, lines));
@@ -80,6 +89,11 @@ impl<'a> Page<'a> {
         // A table that doesn't fit leaves the later ones their part.
         let ([for_nodes, for_fronts, for_namespaces], free) =
             (self.heights(), frame.area().height.saturating_sub(8 + moves.len() as u16));
+        let tables = [for_nodes, for_fronts, for_namespaces];
+        let left_over = tables.into_iter().fold(free, u16::saturating_sub);
+        let share = free / (1 + tables.iter().filter(|lines| **lines > 0).count() as u16);
+        let for_partitions = partitions::height(self.partitions).min(left_over.max(share).max(partitions::LINES_MIN));
+        let free = free.saturating_sub(for_partitions);
         let for_fronts = for_fronts.min(free.saturating_sub(for_nodes + for_namespaces).max(free / 4));
         let for_nodes = for_nodes.min((free - for_fronts).saturating_sub(for_namespaces).max(free / 3));
         let for_namespaces = for_namespaces.min(free.saturating_sub(for_nodes + for_fronts));
@@ -88,14 +102,16 @@ impl<'a> Page<'a> {
             Constraint::Length(4),
             Constraint::Length(for_namespaces),
             Constraint::Length(for_fronts),
+            Constraint::Length(for_partitions),
             Constraint::Fill(1),
             Constraint::Length(moves.len() as u16),
             Constraint::Length(1),
         ];
-        let [head, traffic, of_namespaces, of_fronts, nodes, moving, foot] =
+        let [head, traffic, of_namespaces, of_fronts, of_partitions, nodes, moving, foot] =
             Layout::vertical(heights).areas(frame.area());
         frame.render_widget(Paragraph::new(self.head_lines()), head);
         self.draw_traffic(frame, traffic);
+        partitions::draw(self.partitions, frame, of_partitions);
         self.draw_nodes(frame, nodes);
         self.draw_fronts(frame, of_fronts);
         self.draw_namespaces(frame, of_namespaces);
@@ -288,16 +304,22 @@ fn time(us: u32) -> String {
 mod tests {
     use super::*;
     use crate::commands::inspection::status::tests::status;
-    use client::TrafficSecond;
+    use client::{TopPartition, TrafficSecond};
     use ratatui::crossterm::event::KeyCode;
     use types::health::Task;
+    use types::{NodeId, PartitionId};
+
+    fn figures() -> Figures {
+        let (details, moves, partitions) = Default::default();
+        Figures { status: status(), details, moves, partitions }
+    }
 
     /// Guards against a page whose figures are cut off in an ordinary terminal.
     #[test]
     fn the_page_fits_into_80_columns() {
         let busy = TrafficSecond { reads: 123_456, writes: 98_765, p50_us: 840, p99_us: 12_345 };
         let status = ClusterStatus { traffic: vec![busy; 60], ..status() };
-        let text = Page::new(&status, &StatusDetails::default(), &Moves::default(), &View::default()).to_text();
+        let text = Page::new(&Figures { status, ..figures() }, &View::default()).to_text();
         assert!(text.lines().count() <= LINES_MIN.into(), "{text}");
         for part in [
             "n2 is dead. Nothing is lost.",
@@ -317,15 +339,46 @@ mod tests {
     }
 
     /// The lines of a terminal of the usual size, after these keys.
-    fn screen(details: &StatusDetails, keys: &str) -> Vec<String> {
-        let (status, moves, mut view) = (status(), Moves::default(), View::default());
+    fn screen(figures: &Figures, keys: &str) -> Vec<String> {
+        let mut view = View::default();
         for key in keys.chars() {
-            view.press(if key == '\n' { KeyCode::Enter } else { KeyCode::Char(key) }, details.tasks.len());
+            view.press(if key == '\n' { KeyCode::Enter } else { KeyCode::Char(key) }, figures.details.tasks.len());
         }
         let Ok(mut terminal) = Terminal::new(TestBackend::new(COLUMNS, LINES_MIN));
-        let Ok(_) = terminal.draw(|frame| Page::new(&status, details, &moves, &view).draw(frame));
+        let Ok(_) = terminal.draw(|frame| Page::new(figures, &view).draw(frame));
         let lines = terminal.backend().buffer().content().chunks(COLUMNS.into());
         lines.map(|line| line.iter().map(ratatui::buffer::Cell::symbol).collect()).collect()
+    }
+
+    /// Guards against one table that pushes the other off the screen, and against an incomplete list that looks complete.
+    #[test]
+    fn partitions_and_thirty_nodes_share_the_screen() {
+        let row = |rank: u32| {
+            let mut row = TopPartition::default();
+            (row.partition, row.primary, row.writes, row.bytes) =
+                (PartitionId(4095 - rank), NodeId(30), 98_765, 3 << 30);
+            row.key = Some(format!("{}/{rank}", "long".repeat(50)).into());
+            row
+        };
+        let mut figures = figures();
+        figures.status.nodes = vec![figures.status.nodes[0].clone(); 30];
+        (figures.partitions.busiest, figures.partitions.largest) =
+            ((0..5).map(row).collect(), (5..10).map(row).collect());
+        let count = |lines: &[String], part: &str| lines.iter().filter(|line| line.contains(part)).count();
+        let lines = screen(&figures, "");
+        assert_eq!(Vec::from_iter(lines[8].split_whitespace().take(4)), ["p4095", "n30", "0", "98765"], "{lines:#?}");
+        assert!(
+            lines[8].ends_with("long/0") && lines[11].contains("3.0 GiB") && lines[11].ends_with("long/5"),
+            "{lines:#?}"
+        );
+        assert!(count(&lines, "alive") >= 7 && count(&lines, "no answer") == 0, "{lines:#?}");
+        figures.partitions.unanswered = (1..=12).map(NodeId).collect();
+        let lines = Vec::from_iter(Page::new(&figures, &View::default()).to_text().lines().map(str::to_owned));
+        assert_eq!(
+            ["long/", "alive", "n1, n2, n3 and 9 more"].map(|part| count(&lines, part)),
+            [10, 30, 1],
+            "{lines:#?}"
+        );
     }
 
     #[test]
@@ -340,14 +393,14 @@ mod tests {
             };
             Task { usage: Some(usage), ..Task::new(Task::NAMESPACE, format!("customer-production-europe-{number:03}")) }
         };
-        let mut details = StatusDetails::default();
-        details.tasks.extend((0..500).map(task));
+        let mut figures = figures();
+        figures.details.tasks.extend((0..500).map(task));
         let has = |line: &str, parts: [&str; 2]| parts.iter().all(|part| line.contains(part));
-        let lines = screen(&details, "");
+        let lines = screen(&figures, "");
         assert!(has(&lines[8], ["-077", "full"]) && has(&lines[9], ["-300", "throttled"]), "{lines:#?}");
         assert!(has(&lines[10], ["-499", "499.0"]) && lines.iter().any(|line| line.contains("dead ")), "{lines:#?}");
-        assert!(screen(&details, "s")[8].contains("-000"));
-        let found = screen(&details, "/pe-12\n");
+        assert!(screen(&figures, "s")[8].contains("-000"));
+        let found = screen(&figures, "/pe-12\n");
         assert!(found[8].contains("-129") && found.iter().all(|line| !line.contains("-077")), "{found:#?}");
     }
 }
