@@ -283,6 +283,8 @@ class Browser:
             print(f"{file}: {line['message']}", file=sys.stderr)
 
     def close(self):
+        # Without this, Chromium outlives its driver.
+        urllib.request.urlopen(urllib.request.Request(self.url, method="DELETE"), timeout=60).close()
         self.driver.terminate()
         self.driver.wait()
 

@@ -3,7 +3,7 @@
 //! A search reads the names of all keys, and the values of an even sample. So its result is an estimate, unless the partition has
 //! few keys. It reads the engine directly, so it does not count as a client's request.
 //!
-//! A search begins only when somebody asks. One runs at a time, it rests most of the time, and its result is kept.
+//! A search begins only when somebody asks. One runs at a time, a long one rests most of the time, and its result is kept.
 
 use bytes::Bytes;
 use engine::{Engine, EngineError, Keyspace, KeyspaceStatistics, Selection};
@@ -15,13 +15,15 @@ use tokio::time::{Instant, sleep, timeout};
 use types::{PartitionCount, PartitionId, RecordKind};
 
 /// How long a question waits for the searches that it has begun. Later questions get the results of longer ones.
-const WAIT_MAX: Duration = Duration::from_millis(300);
+const WAIT_MAX: Duration = Duration::from_millis(800);
 /// A search is repeated after this time, or when the partition's size has changed by a quarter.
 const VALID_FOR: Duration = Duration::from_secs(600);
 const SAMPLES_MAX: u64 = 128;
 const PAGE_KEYS: usize = 1024;
 /// After each page, a search rests this many times as long as the page took.
 const REST_FACTOR: u32 = 4;
+/// It reads this many names without a rest, so that the first question gets the result for a partition of moderate size.
+const KEYS_WITHOUT_REST: u64 = 32 << 10;
 
 pub(crate) struct HeavyKeys {
     findings: Arc<Mutex<BTreeMap<PartitionId, Finding>>>,
@@ -103,7 +105,9 @@ impl Search {
                 return heaviest.filter(|(_, bytes)| *bytes > search.size.user_bytes / 2).map(|(key, _)| key);
             }
             self = search;
-            sleep(began.elapsed() * REST_FACTOR).await;
+            if self.names_read > KEYS_WITHOUT_REST {
+                sleep(began.elapsed() * REST_FACTOR).await;
+            }
         }
     }
 
