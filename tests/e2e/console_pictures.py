@@ -185,7 +185,7 @@ def top_partitions(message: dict) -> dict:
     def row(partition: int, factor: float, label: str = "–") -> dict:
         return dict(partition=partition, primary=message["partitions"][partition][0], keys=round(156 * factor),
                     bytes=round(PARTITION_BYTES * factor), reads=round(148 * factor), writes=round(37 * factor),
-                    key=None if label[0] in "–(" else label, label=label)
+                    is_named=label[0] not in "–(", label=label)
 
     alive = [one["id"] for one in message["nodes"] if one["alive"]]
     return dict(busiest=[row(77, 41, "config/flags"), row(203, 6, "(a key that you may not read)"), row(5, 1.2), row(140, 1.1), row(9, 1.08)],

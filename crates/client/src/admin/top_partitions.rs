@@ -1,11 +1,9 @@
 //! Finds the largest and the busiest partitions of a cluster, by asking all storage nodes.
 
-use crate::json::from_bytes;
 use crate::transport::leaders::Leaders;
 use crate::transport::ways::{Line, endpoint};
 use bytes::Bytes;
 use futures::future::join_all;
-use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -130,13 +128,6 @@ impl TopPartitions {
         keep_greatest(&mut top.busiest, |row| row.reads.saturating_add(row.writes));
         top
     }
-
-    /// The two lists and `unanswered`, as `dhtctl top` prints them.
-    pub fn to_json(&self) -> Value {
-        let rows = |rows: &[TopPartition]| Vec::from_iter(rows.iter().map(TopPartition::to_json));
-        let unanswered = Vec::from_iter(self.unanswered.iter().map(|node| node.0));
-        json!({ "largest": rows(&self.largest), "busiest": rows(&self.busiest), "unanswered": unanswered })
-    }
 }
 
 fn keep_greatest(rows: &mut Vec<TopPartition>, figure: fn(&TopPartition) -> u64) {
@@ -167,14 +158,6 @@ impl TopPartition {
             _ => shown.escape_ascii().to_string(),
         };
         if rest.is_empty() { text } else { text + "…" }
-    }
-
-    fn to_json(&self) -> Value {
-        json!({
-            "partition": self.partition.0, "primary": self.primary.0, "keys": self.keys, "bytes": self.bytes,
-            "reads": self.reads, "writes": self.writes, "key": self.key.as_deref().map(from_bytes),
-            "tag": self.tag.as_deref().map(from_bytes), "key_is_hidden": self.key_is_hidden, "label": self.label(),
-        })
     }
 }
 

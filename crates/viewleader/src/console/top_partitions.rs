@@ -5,8 +5,9 @@
 
 use crate::services::LeadersService;
 use bytes::Bytes;
-use client::{PartitionSurvey, TopPartitions};
+use client::{PartitionSurvey, TopPartition, TopPartitions};
 use daemon::gate::Principal;
+use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc::WeakSender;
@@ -63,8 +64,17 @@ fn hide_keys(top: &mut TopPartitions, visitor: &mut Principal) {
     }
 }
 
+/// `page/partitions.js` reads these fields.
 fn event(top: &TopPartitions) -> Bytes {
-    let mut json = top.to_json();
-    json["versions"] = top.versions.iter().map(|(node, version)| (node.0.to_string(), version.as_str())).collect();
+    let row = |row: &TopPartition| {
+        json!({
+            "partition": row.partition.0, "primary": row.primary.0, "keys": row.keys, "bytes": row.bytes,
+            "reads": row.reads, "writes": row.writes, "label": row.label(), "is_named": row.key.is_some(),
+        })
+    };
+    let [largest, busiest] = [&top.largest, &top.busiest].map(|rows| Vec::from_iter(rows.iter().map(row)));
+    let unanswered = Vec::from_iter(top.unanswered.iter().map(|node| node.0));
+    let versions: Value = top.versions.iter().map(|(node, version)| (node.0.to_string(), version.as_str())).collect();
+    let json = json!({ "largest": largest, "busiest": busiest, "unanswered": unanswered, "versions": versions });
     format!("event: top_partitions\ndata: {json}\n\n").into()
 }

@@ -5,7 +5,7 @@ import { pin } from "./ring.js";
 import { $, put, rows } from "./rows.js";
 
 /**
- * @typedef {{partition: number, primary: number, keys: number, bytes: number, reads: number, writes: number, key: any, label: string}} Partition
+ * @typedef {{partition: number, primary: number, keys: number, bytes: number, reads: number, writes: number, is_named: boolean, label: string}} Partition
  * @typedef {{busiest: Partition[], largest: Partition[], unanswered: number[]}} Top
  */
 
@@ -21,7 +21,7 @@ function without(nodes) {
 function showList(id, partitions, figures) {
   $(id).hidden = !partitions.length;
   rows(`${id}-rows`, partitions, one => one.partition, (one, row) => {
-    row.className = one.key == null ? "" : "named";
+    row.className = one.is_named ? "named" : "";
     row.lastElementChild.title = one.label;
     const key = one.label.length > LABEL_MAX ? `${one.label.slice(0, LABEL_MAX)}…` : one.label;
     return { name: `p${one.partition}`, primary: nodeName(one.primary), key, ...figures(one) };

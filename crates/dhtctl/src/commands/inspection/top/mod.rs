@@ -154,7 +154,7 @@ fn as_json(figures: &Figures, health: &str, selection: &Selection) -> Value {
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
         "fronts": fronts(details).map(|front| with_usage("address", &front.address, front.usage())).collect::<Vec<_>>(),
         "namespaces": selection.apply(&details.tasks, None).into_iter().map(|(name, usage)| with_usage("name", name, usage)).collect::<Vec<_>>(),
-        "top_partitions": partitions.to_json(),
+        "top_partitions": partitions::as_json(partitions),
         "moves": { "underway": moves.underway.len(), "planned": moves.planned.len() },
     })
 }

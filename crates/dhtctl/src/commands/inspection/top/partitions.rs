@@ -1,13 +1,15 @@
-//! Draws the busiest and the largest partitions.
+//! The busiest and the largest partitions, on the page and in JSON.
 
 use super::short_names::shortened;
 use bytesize::ByteSize;
+use client::json::from_bytes;
 use client::{TopPartition, TopPartitions};
 use ratatui::Frame;
 use ratatui::layout::{Layout, Rect};
 use ratatui::style::Stylize;
 use ratatui::text::Line;
 use ratatui::widgets::{Row, Table};
+use serde_json::{Value, json};
 use types::NodeId;
 
 /// Room for the first partition of each list.
@@ -66,4 +68,17 @@ fn without(nodes: &[NodeId]) -> String {
     let more =
         if nodes.len() > NODES_NAMED { format!(" and {} more", nodes.len() - NODES_NAMED) } else { String::new() };
     format!("without {named}{more}: no answer, or older than 0.7")
+}
+
+pub(super) fn as_json(top: &TopPartitions) -> Value {
+    let row = |row: &TopPartition| {
+        json!({
+            "partition": row.partition.0, "primary": row.primary.0, "keys": row.keys, "bytes": row.bytes,
+            "reads": row.reads, "writes": row.writes, "key": row.key.as_deref().map(from_bytes),
+            "tag": row.tag.as_deref().map(from_bytes), "key_is_hidden": row.key_is_hidden, "label": row.label(),
+        })
+    };
+    let [largest, busiest] = [&top.largest, &top.busiest].map(|rows| Vec::from_iter(rows.iter().map(row)));
+    let unanswered = Vec::from_iter(top.unanswered.iter().map(|node| node.0));
+    json!({ "largest": largest, "busiest": busiest, "unanswered": unanswered })
 }
