@@ -169,6 +169,7 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, facts: &Facts, now
             stored.as_ref().filter(|_| info.alive).map(|stored| stored.get(&info.id).copied().unwrap_or_default());
         let silent_ms =
             memory.and_then(|memory| memory.leader.silent_for_ms(info.id, memory.now_ms)).or(known.dead_for_ms);
+        let report = memory.filter(|_| info.alive).and_then(|memory| memory.leader.heartbeats().report(info.id));
         let duty = match info.duty {
             Duty::Active => "active",
             Duty::Cordoned => "cordoned",
@@ -182,7 +183,7 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, facts: &Facts, now
             "partitions": load.replicas, "primaries": if info.alive { load.primaries } else { 0 },
             "arriving": known.arriving, "group": known.group,
             "keys": size.map(|size| size.keys), "bytes": size.map(|size| size.bytes),
-            "room_bytes": memory.filter(|_| info.alive).and_then(|memory| memory.leader.heartbeats().room_bytes(info.id)),
+            "room_bytes": report.and_then(|report| report.room_bytes),
             "requests": memory.map(|memory| memory.traffic.requests(info.id)),
         })
     };
