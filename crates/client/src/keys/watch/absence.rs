@@ -15,6 +15,8 @@ use types::PartitionId;
 
 /// A failover takes less, and is no absence.
 pub(super) const ABSENT_AFTER: Duration = Duration::from_secs(1);
+/// Initial values that have taken this long to load are not current until their subscriptions have caught up.
+pub(super) const OUTDATED_AFTER: Duration = Duration::from_secs(3);
 const CONFIRM_EVERY: Duration = Duration::from_secs(1);
 
 /// Since when a partition is away, and which.
@@ -99,8 +101,8 @@ impl Failures {
         self.0.entry(partition).or_insert(Failure { first: heard_at, last, is_behind: false }).last = last;
     }
 
-    /// The partition moves while reads are not confirmed. Its old primary may have been replaced long ago, and a read at the new
-    /// one succeeds before the subscription there has caught up.
+    /// The partition's cursor may be old: its start took long, or it moves while reads are not confirmed. In the second case, its old
+    /// primary may have been replaced long ago, and a read at the new one succeeds before the subscription there has caught up.
     pub(super) fn note_behind(&mut self, partition: PartitionId) {
         let now = Instant::now();
         self.0.entry(partition).or_insert(Failure { first: now, last: now, is_behind: true }).is_behind = true;

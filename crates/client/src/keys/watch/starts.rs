@@ -5,9 +5,11 @@ use super::initial_values::{self, StartPosition};
 use super::queue;
 use crate::error::Error;
 use crate::keys::client::Client;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::VecDeque;
+use tokio::time::Instant;
 use types::PartitionId;
 
 /// How many partitions start together, or are asked for their position at a time.
@@ -60,11 +62,17 @@ impl Wanted {
     }
 }
 
+pub(super) struct Positions {
+    /// None of them was read earlier. Some may have waited for the others since then.
+    pub(super) not_before: Instant,
+    pub(super) of: Vec<(PartitionId, StartPosition)>,
+}
+
 #[derive(Default)]
 pub(super) struct Starts {
     together: Vec<PartitionId>,
     alone: VecDeque<PartitionId>,
-    running: FuturesUnordered<BoxFuture<'static, Started>>,
+    running: FuturesUnordered<BoxFuture<'static, (Instant, Started)>>,
 }
 
 impl Starts {
@@ -80,20 +88,27 @@ impl Starts {
         self.alone.push_back(partition);
     }
 
+    fn run(&mut self, start: impl Future<Output = Started> + Send + 'static) {
+        let began = Instant::now();
+        self.running.push(Box::pin(start.map(move |started| (began, started))));
+    }
+
     /// The next partitions that have started. `None` if there are no more. Safe to cancel.
-    pub(super) async fn next(&mut self, wanted: &Wanted) -> Option<Result<Vec<(PartitionId, StartPosition)>, Error>> {
+    pub(super) async fn next(&mut self, wanted: &Wanted) -> Option<Result<Positions, Error>> {
         let reads_values = wanted.with_current && wanted.purpose == Purpose::Ordinary;
         while self.running.len() < if reads_values { VALUE_REQUESTS_MAX } else { PARTITIONS_MAX }
             && let Some(id) = self.alone.pop_front()
         {
-            self.running.push(Box::pin(wanted.clone().start_alone(id)));
+            self.run(wanted.clone().start_alone(id));
         }
         if self.running.is_empty() && !self.together.is_empty() {
             let rest = self.together.split_off(self.together.len().min(PARTITIONS_MAX));
-            self.running.push(Box::pin(wanted.clone().start_together(std::mem::replace(&mut self.together, rest))));
+            let ids = std::mem::replace(&mut self.together, rest);
+            self.run(wanted.clone().start_together(ids));
         }
-        let started = self.running.next().await?;
+        let (not_before, started) = self.running.next().await?;
         self.alone.extend(started.iter().flatten().filter(|(_, position)| position.is_none()).map(|(id, _)| *id));
-        Some(started.map(|all| all.into_iter().filter_map(|(id, position)| Some((id, position?))).collect()))
+        let with_position = |(id, position): (PartitionId, Option<StartPosition>)| Some((id, position?));
+        Some(started.map(|all| Positions { not_before, of: all.into_iter().filter_map(with_position).collect() }))
     }
 }

@@ -1,12 +1,12 @@
 //! The task behind a watch: keeps each partition subscribed at its primary, from the partition's cursor on.
 
-use super::absence::{ABSENT_AFTER, Absences, Failures};
+use super::absence::{ABSENT_AFTER, Absences, Failures, OUTDATED_AFTER};
 use super::connections::{Arrival, Connections};
 use super::events::{EventBatch, WatchEvent, WatchFrom, WatchTarget};
 use super::initial_values::StartPosition;
 use super::partition::{PAUSE_MAX, Partition, Partitions, Subscription};
 use super::queue;
-use super::starts::{Purpose, Starts, Wanted};
+use super::starts::{self, Purpose, Starts, Wanted};
 use crate::error::Error;
 use crate::keys::client::Client;
 use crate::transport::watch_streams::{NodeEvent, Positions};
@@ -90,8 +90,7 @@ impl Subscriber {
                 self.unsubscribed.keys().for_each(|id| self.failures.note_behind(*id));
             }
             self.subscribe_due(&view).await?;
-            let (absence, events_sent) = (self.failures.longest(), self.wanted.batches.events_sent());
-            self.absences.send_if_modified(|all| all.set_unsubscribed(absence, events_sent));
+            self.publish_failures();
             let next_due = self.unsubscribed.values().min().copied();
             tokio::select! {
                 Some(started) = self.starts.next(&self.wanted) => match started {
@@ -104,6 +103,11 @@ impl Subscriber {
                 () = self.wanted.batches.closed() => return Err(Ended),
             }
         }
+    }
+
+    fn publish_failures(&self) {
+        let (absence, events_sent) = (self.failures.longest(), self.wanted.batches.events_sent());
+        self.absences.send_if_modified(|all| all.set_unsubscribed(absence, events_sent));
     }
 
     async fn report(
@@ -126,8 +130,12 @@ impl Subscriber {
         Err(Ended)
     }
 
-    async fn partitions_started(&mut self, started: Vec<(PartitionId, StartPosition)>) -> Result<(), Ended> {
-        for (id, StartPosition { after, pages }) in started {
+    async fn partitions_started(&mut self, started: starts::Positions) -> Result<(), Ended> {
+        if started.not_before.elapsed() >= OUTDATED_AFTER {
+            started.of.iter().for_each(|(id, _)| self.failures.note_behind(*id));
+            self.publish_failures();
+        }
+        for (id, StartPosition { after, pages }) in started.of {
             let Some(partition) = self.partitions.get_mut(id) else { continue };
             let complete_through = pages.is_empty().then_some(after);
             (partition.cursor, partition.initial_pages) = (Some(after), pages);
