@@ -16,7 +16,8 @@ const MARGIN: u32 = 2;
 /// primary's own line may be the only slow one.
 const STUCK_TIMES_MAX: u32 = 4;
 
-/// The longest delay that one line has had lately. A message that was queued behind it may still be on its way.
+/// The delay of one line. Each measurement counts for as long as its message and the answer may be on their way, unless a later one
+/// outlasts it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RecentDelay {
     ms: u64,
@@ -27,8 +28,9 @@ impl RecentDelay {
     /// A message and its answer take at least this long at the moment. Times are milliseconds of any clock.
     pub fn note(&mut self, now_ms: u64, delay_ms: u64) {
         let ms = delay_ms.min(DELAY_MAX_MS);
-        if ms >= DELAY_MIN_MS && ms >= self.ms(now_ms) {
-            *self = RecentDelay { ms, until_ms: now_ms + u64::from(MARGIN) * ms + 2 * DELAY_MIN_MS };
+        let until_ms = now_ms + u64::from(MARGIN) * ms + 2 * DELAY_MIN_MS;
+        if ms >= DELAY_MIN_MS && until_ms >= self.until_ms {
+            *self = RecentDelay { ms, until_ms };
         }
     }
 
@@ -79,6 +81,8 @@ mod tests {
         assert_eq!(delay.ms(0), 0);
         (0..=600).step_by(20).for_each(|now_ms| delay.note(now_ms, 600 - now_ms));
         assert_eq!([600, 1_200, 1_300].map(|now_ms| delay.ms(now_ms)), [600, 600, 0]);
+        delay.note(1_250, 300);
+        assert_eq!(delay.ms(1_500), 300, "a shorter delay is not lost behind a longer one");
         delay.note(2_000, u64::MAX);
         assert_eq!(delay.ms(2_000), DELAY_MAX_MS);
     }

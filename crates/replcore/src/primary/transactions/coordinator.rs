@@ -24,12 +24,20 @@ use types::{
 
 /// The encoded result of a step that returns an integer, at most.
 const NUMBER_BYTES: usize = 24;
+const HEAVY_BYTES: usize = 16 << 10;
 
 /// P25 (prepare and vote): a large transaction takes longer, and repeating its messages early would only slow it down.
 fn time_factor(parts: &[(PartitionId, TransactionPart)]) -> u32 {
     let operations = || parts.iter().flat_map(|(_, part)| part.then.iter().chain(&part.otherwise));
     let conditions: usize = parts.iter().map(|(_, part)| part.conditions.len()).sum();
     transaction_time_factor(conditions + operations().count(), operations().map(|(_, it)| it.value_bytes()).sum())
+}
+
+/// P78 (slow is not dead): whether repeating these parts would load a slow line. Short ones are repeated as always, because a partition
+/// that doesn't serve yet keeps them only for a moment.
+fn are_heavy(parts: &[(PartitionId, TransactionPart)]) -> bool {
+    let operations = parts.iter().skip(1).flat_map(|(_, part)| part.then.iter().chain(&part.otherwise));
+    operations.map(|(_, it)| it.value_bytes()).sum::<usize>() >= HEAVY_BYTES
 }
 
 /// `None` if the outcome is too large to be remembered.
@@ -161,7 +169,7 @@ impl Primary {
             proposal;
         self.transactions.counter += 1;
         let counter = self.transactions.counter;
-        let time_factor = time_factor(&parts);
+        let (time_factor, is_heavy) = (time_factor(&parts), are_heavy(&parts));
         let mut parts = parts.into_iter();
         let part = parts.next().map(|(_, part)| part).unwrap_or_default();
         let keys: Vec<_> = part.keys().into_iter().map(|(key, exclusive)| (key.clone(), exclusive)).collect();
@@ -189,6 +197,7 @@ impl Primary {
             participants,
             timer,
             time_factor,
+            is_heavy,
             ticks: 0,
         };
         self.transactions.attempts.insert(counter, begun);
@@ -453,7 +462,7 @@ impl Primary {
             attempt.ticks += 1;
             if attempt.ticks >= local.settings.stuck_ticks * attempt.time_factor + grace {
                 to_give_up.push(*counter);
-            } else if attempt.timer.tick(grace) {
+            } else if attempt.timer.tick(if attempt.is_heavy { grace } else { 0 }) {
                 to_repeat.push(*counter);
             }
         }

@@ -62,6 +62,8 @@ pub(super) struct Attempt {
     pub(super) timer: ResendTimer,
     /// Multiplies its timeouts.
     pub(super) time_factor: u32,
+    /// Its messages are repeated later on slow lines.
+    pub(super) is_heavy: bool,
     pub(super) ticks: u32,
 }
 
