@@ -300,7 +300,7 @@ pub(crate) enum ToViewleaders {
         node: usize,
         start: u64,
         id: NodeId,
-        heartbeat: Heartbeat,
+        heartbeat: Box<Heartbeat>,
     },
     Stuck {
         node: NodeId,

@@ -155,7 +155,7 @@ impl Viewleaders {
                 if let Some(view) = self.state.view().filter(|view| view.epoch > heartbeat.report.epoch) {
                     ctx.tell(node, start, FromViewleaders::View(view.clone()));
                 }
-                self.step(ctx, Event::Heartbeat(id, heartbeat));
+                self.step(ctx, Event::Heartbeat(id, *heartbeat));
             }
             ToViewleaders::Stuck { node, partition, term, unreachable, holder, waited_ms } => {
                 let unreachable = unreachable.into_iter().collect();

@@ -81,7 +81,8 @@ impl Node {
         let round_trips_us = round_trips_us(ctx, self.machine);
         let symptoms = Symptoms { troubles, unreachable_peers, round_trips_us, ..Symptoms::default() };
         let heartbeat = Heartbeat { report, serving, sizes, silent_peers, symptoms, ..Heartbeat::default() };
-        let what = ToViewleaders::Heartbeat { node: self.machine, start: process.start, id, heartbeat };
+        let what =
+            ToViewleaders::Heartbeat { node: self.machine, start: process.start, id, heartbeat: Box::new(heartbeat) };
         ctx.send(Endpoint::Node(self.machine), Endpoint::Viewleaders, WorldEvent::ToViewleaders(what));
     }
 
