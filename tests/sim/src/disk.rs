@@ -268,7 +268,9 @@ impl Disk {
     /// Brings [`Disk::space`] up to date.
     pub(crate) fn measure(&mut self, now: Micros) {
         if let Some(mut space) = self.space.take() {
-            space.measure(now, self.sizes());
+            let configuration = |partition| self.view.as_ref()?.configuration(partition);
+            let is_assigned = |partition| configuration(partition).zip(self.id).is_some_and(|(it, id)| it.names(id));
+            space.measure(now, self.sizes(), is_assigned);
             self.space = Some(space);
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::event_queue::Micros;
 use std::collections::VecDeque;
+use types::PartitionId;
 use viewcore::heartbeats::{NodeReport, PartitionSize, Stored};
 
 /// What a key really takes besides its bytes. That is far less than the viewleaders estimate.
@@ -36,9 +37,16 @@ impl DiskSpace {
         DiskSpace { model, sizes: Vec::new(), deleted: VecDeque::new(), file_bytes: 0 }
     }
 
-    pub(crate) fn measure(&mut self, now: Micros, sizes: Vec<PartitionSize>) {
+    /// `is_assigned` says which partitions the node should store. If those shrink, a crash or a snapshot is about to rewrite them.
+    pub(crate) fn measure(
+        &mut self,
+        now: Micros,
+        sizes: Vec<PartitionSize>,
+        is_assigned: impl Fn(PartitionId) -> bool,
+    ) {
         self.deleted.retain(|(until, _)| now < *until);
-        for (before, size) in self.sizes.iter().zip(&sizes).filter(|(before, size)| size.keys < before.keys) {
+        let changes = (0..).map(PartitionId).zip(self.sizes.iter().zip(&sizes));
+        for (_, (before, size)) in changes.filter(|(it, (before, size))| size.keys < before.keys && !is_assigned(*it)) {
             let gone = PartitionSize { keys: before.keys - size.keys, bytes: before.bytes.saturating_sub(size.bytes) };
             self.deleted.push_back((now + self.model.deletion, gone));
         }

@@ -61,8 +61,9 @@ impl Disks {
         (plan.without_zone, plan.busy) = (None, 35 * SECOND);
         plan.replace_after_ms = if story == Story::Replace { 600_000 } else { 10_000 };
         load.partitions = vec![PartitionLoad { keys: 20, value_bytes: 32, pause: 3 * SECOND, delete_permille: 0 }; 64];
-        load.partitions[0].keys *= [1, 1, 4, 12][random.index(4)];
-        let (victim, lasts) = (random.index(plan.founders), random.between(28, 45) * SECOND);
+        // Not the first one: among equals, the planner moves that first anyway.
+        load.partitions[63].keys *= [1, 1, 6, 40][random.index(4)];
+        let (victim, lasts) = (random.index(plan.founders), random.between(26, 40) * SECOND);
         let crash = |machine| (1, Act::Crash(machine, lasts));
         let mut acts = match story {
             Story::LoseZone => Vec::from_iter((victim % 3..plan.founders).step_by(3).map(crash)),
@@ -86,7 +87,11 @@ impl Disks {
         Disks {
             story,
             has_troubles: story != Story::Replace && random.chance(400),
-            percent: if is_loss { random.between(45, 85) } else { random.between(70, 92) },
+            percent: match story {
+                Story::LoseZone | Story::LoseNode => random.between(50, 85),
+                Story::Grow => random.between(87, 97),
+                Story::Replace => random.between(70, 92),
+            },
             model: Model { bytes: 0, deletion: random.between(0, 3 * SECOND), gives_back: random.chance(300) },
             acts,
             nodes: Vec::new(),

@@ -15,7 +15,7 @@ const SHORT_VALUE_BYTES: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct Load {
-    /// By partition. The first one is the largest.
+    /// By partition. The first one is the largest, unless the disks are limited.
     pub(super) partitions: Vec<PartitionLoad>,
     /// Pairs of partitions, each with a client that writes both in one transaction.
     pub(super) transactions: Vec<[u32; 2]>,

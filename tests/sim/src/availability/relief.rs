@@ -29,7 +29,8 @@ impl Relief {
         if story == Story::Replace && moved > self.replicas_max + 3 {
             return Err(format!("replacing a node with at most {} replicas has moved {moved}", self.replicas_max));
         }
-        if story == Story::Grow { are_relieved(scene) } else { is_rebuilt(scene) }
+        let have_joined = story != Story::Replace && nodes(scene).all(|info| info.alive);
+        if have_joined { are_relieved(scene, story) } else { is_rebuilt(scene) }
     }
 }
 
@@ -54,14 +55,17 @@ fn could_take(scene: Scene<'_>, node: NodeId, partition: PartitionId) -> bool {
 }
 
 /// No node is too full, or far above its share, while a node of its zone could take one of its replicas and is below the share.
-fn are_relieved(scene: Scene<'_>) -> Finding {
+/// A new node counts as below the share for a node that is too full: that node should have been the first to give.
+fn are_relieved(scene: Scene<'_>, story: Story) -> Finding {
     let plan = &scene.world.ctx.plan;
     let share = f64::from(plan.partitions * u32::from(plan.replication)) / nodes(scene).count() as f64;
     let count = |node: NodeId| held(scene, node).count() as f64;
     let is_loaded =
         |info: &&NodeInfo| percent(scene, info.id, None) > FULL_PERCENT || count(info.id) > 1.2 * share + 1.0;
     for full in nodes(scene).filter(is_loaded) {
-        let mut open = nodes(scene).filter(|info| info.zone == full.zone && count(info.id) + 1.0 <= share);
+        let had_priority = story == Story::Grow && percent(scene, full.id, None) > FULL_PERCENT;
+        let is_open = |node| count(node) + 1.0 <= share || had_priority && scene.machine(node) >= Some(plan.founders);
+        let mut open = nodes(scene).filter(|info| info.zone == full.zone && is_open(info.id));
         if let Some(open) = open.find(|open| held(scene, full.id).any(|it| could_take(scene, open.id, it))) {
             let state = |id| format!("{id} has {} replicas in {} % of its disk", count(id), percent(scene, id, None));
             return Err(format!("the moves are over, but {}, while {}", state(full.id), state(open.id)));
