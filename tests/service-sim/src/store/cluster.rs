@@ -7,8 +7,9 @@ use bytes::Bytes;
 use client::{Cursor, Lineage, Transacted, WatchEvent};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::Weak;
 use store::Settings;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use types::access::{User, Users};
 use types::health::{Program, Task};
 use types::{ClusterId, Condition, Edit, Epoch, Excerpt, Lifetime, NewLifetime, OperationResult, PartitionCount};
@@ -76,7 +77,7 @@ pub(crate) struct Cluster {
     pub(crate) flakiness: u32,
     pub(crate) snapshots: Vec<Snapshot>,
     /// Wakes prompt watches.
-    pub(super) written: watch::Sender<()>,
+    pub(super) watchers: Vec<Weak<Notify>>,
 }
 
 impl Cluster {
@@ -110,7 +111,7 @@ impl Cluster {
             delays: 0,
             flakiness: 0,
             snapshots: Vec::new(),
-            written: watch::Sender::new(()),
+            watchers: Vec::new(),
         }
     }
 
@@ -220,7 +221,8 @@ impl Cluster {
         for (id, writes) in by_partition {
             self.disks.partitions[id.0 as usize].append(writes);
         }
-        self.written.send_replace(());
+        // Tokio's own broadcasts wake their receivers in a random order.
+        self.watchers.retain(|watcher| watcher.upgrade().inspect(|watcher| watcher.notify_one()).is_some());
         Transacted { succeeded, results, durable_on: 1, term: Term(1), node: NodeId(1) }
     }
 

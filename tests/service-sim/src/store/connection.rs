@@ -15,7 +15,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Batch, Host, Items, Lock, Nodes, RestoreLock, Settings, Store, Viewleaders};
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use types::access::Users;
 use types::health::{Program, Task};
@@ -190,10 +190,10 @@ impl Connection {
         positions: Positions,
         watched: impl Fn(&Bytes) -> bool + Send + Sync + 'static,
     ) -> Items<WatchEvent> {
-        let next = |(this, mut positions, mut written, watched): (Connection, Positions, watch::Receiver<()>, _)| async move {
+        let next = |(this, mut positions, written, watched): (Connection, Positions, Arc<Notify>, _)| async move {
             let is_prompt = this.route().is_some();
             if is_prompt {
-                let _idle = timeout(WATCH_PAUSE_MAX, written.changed()).await;
+                let _idle = timeout(WATCH_PAUSE_MAX, written.notified()).await;
             } else {
                 this.world.wait_up_to(WATCH_PAUSE_MAX / 2).await;
             }
@@ -207,7 +207,8 @@ impl Connection {
             }
             Some((stream::iter(events).map(Ok), (this, positions, written, watched)))
         };
-        let written = self.cluster.lock().written.subscribe();
+        let written = Arc::new(Notify::new());
+        self.cluster.lock().watchers.push(Arc::downgrade(&written));
         stream::unfold((self.clone(), positions, written, watched), next).flatten().boxed()
     }
 
