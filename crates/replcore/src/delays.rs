@@ -61,6 +61,13 @@ impl Delays {
         2 * MARGIN * self.0.iter().map(|(_, ticks)| *ticks).max().unwrap_or(0)
     }
 
+    /// P56 (all right): how long a commit may take before its partition counts as blocked. Only a delay within that time adds to it.
+    pub(crate) fn commit_ticks_max(&self, voters: impl Iterator<Item = NodeId>, settings: &Settings) -> u32 {
+        let limit = settings.stuck_ticks;
+        let graces = voters.map(|peer| self.grace(peer)).filter(|grace| *grace < MARGIN * 2 * limit);
+        limit + graces.max().unwrap_or(0).min(limit)
+    }
+
     /// P19 (failover): whether a replica that has waited so long for these peers reports it now.
     pub(crate) fn is_stuck(&self, ticks: u32, peers: impl Iterator<Item = NodeId>, settings: &Settings) -> bool {
         let limit = settings.stuck_ticks;

@@ -280,12 +280,8 @@ impl Primary {
         let settings = local.settings;
         let entries_wait = !self.is_serving || local.data.committed < self.flushed;
         self.waiting_ticks = if entries_wait { settings.resend_ticks.min(self.waiting_ticks + 1) } else { 0 };
-        let grace = self.followers.iter().filter(|it| it.votes).map(|it| delays.grace(it.node)).max().unwrap_or(0);
-        self.commit_lag.tick(
-            local.data.committed,
-            self.flushed,
-            settings.stuck_ticks + grace.min(settings.stuck_ticks),
-        );
+        let voters = self.followers.iter().filter(|follower| follower.votes).map(|follower| follower.node);
+        self.commit_lag.tick(local.data.committed, self.flushed, delays.commit_ticks_max(voters, &settings));
         for follower in &mut self.followers {
             follower.lag.tick(follower.matched, local.data.committed, settings.stuck_ticks);
         }
