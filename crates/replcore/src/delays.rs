@@ -12,9 +12,8 @@ const DELAY_MIN_MS: u64 = 40;
 const DELAY_MAX_MS: u64 = 5_000;
 /// An answer may be late by this many delays: the queue can grow while the question waits in it.
 const MARGIN: u32 = 2;
-/// A stuck primary's grace is at most this many times [`Settings::stuck_ticks`], and a line with a longer delay earns it none. The
-/// primary's own line may be the only slow one.
-const STUCK_TIMES_MAX: u32 = 4;
+/// A line whose delay is this many times [`Settings::stuck_ticks`] no longer excuses a primary. It may be the only slow one.
+const EXCUSE_TIMES_MAX: u32 = 2;
 
 /// The delay of one line. Each measurement counts for as long as its message and the answer may be on their way, unless a later one
 /// outlasts it.
@@ -61,18 +60,20 @@ impl Delays {
         2 * MARGIN * self.0.iter().map(|(_, ticks)| *ticks).max().unwrap_or(0)
     }
 
-    /// P56 (all right): how long a commit may take before its partition counts as blocked. Only a delay within that time adds to it.
+    /// The longest grace of these peers that excuses a primary.
+    fn excuse(&self, peers: impl Iterator<Item = NodeId>, settings: &Settings) -> u32 {
+        let too_long = MARGIN * EXCUSE_TIMES_MAX * settings.stuck_ticks;
+        peers.map(|peer| self.grace(peer)).filter(|grace| *grace < too_long).max().unwrap_or(0)
+    }
+
+    /// P56 (all right): how long a commit may take before its partition counts as blocked.
     pub(crate) fn commit_ticks_max(&self, voters: impl Iterator<Item = NodeId>, settings: &Settings) -> u32 {
-        let limit = settings.stuck_ticks;
-        let graces = voters.map(|peer| self.grace(peer)).filter(|grace| *grace < MARGIN * 2 * limit);
-        limit + graces.max().unwrap_or(0).min(limit)
+        settings.stuck_ticks + self.excuse(voters, settings).min(settings.stuck_ticks)
     }
 
     /// P19 (failover): whether a replica that has waited so long for these peers reports it now.
     pub(crate) fn is_stuck(&self, ticks: u32, peers: impl Iterator<Item = NodeId>, settings: &Settings) -> bool {
-        let limit = settings.stuck_ticks;
-        let graces = peers.map(|peer| self.grace(peer)).filter(|grace| *grace < MARGIN * STUCK_TIMES_MAX * limit);
-        ticks.is_multiple_of(limit) && ticks >= limit + graces.max().unwrap_or(0).min(STUCK_TIMES_MAX * limit)
+        ticks.is_multiple_of(settings.stuck_ticks) && ticks >= settings.stuck_ticks + self.excuse(peers, settings)
     }
 }
 
