@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(turns(), [false, true, true]);
     }
 
-    /// Guards against a slow or nested function that blocks the others, and against a queue for keys that nobody fights over.
+    /// Guards against a slow or nested function that blocks the others, and against a queue for uncontended keys.
     #[tokio::test(start_paused = true)]
     async fn turns_lapse_and_contention_ends() {
         let (keys, began) = ([Bytes::from("a")], Instant::now());

@@ -54,8 +54,8 @@ pub(super) async fn send(
     }
 }
 
-/// The nodes check too. But a visitor who has a machine's certificate has no name to pass on, and a node may not have heard of
-/// a revoked permission yet.
+/// The nodes also check permissions, but that is not enough. The console can't name a visitor who has a machine's certificate, and a
+/// node may not have heard of a revoked permission yet.
 fn hide_keys(top: &mut TopPartitions, visitor: &mut Principal) {
     for row in top.largest.iter_mut().chain(&mut top.busiest) {
         if row.key.as_ref().is_some_and(|key| !visitor.may_see(&Action::Read(key))) {
