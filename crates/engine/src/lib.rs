@@ -323,6 +323,8 @@ pub struct Statistics {
     pub disk_bytes: u64,
     /// The size of the present values that are stored outside the engine's tree.
     pub long_value_bytes: u64,
+    /// The space that [`Engine::reclaim`] would free on a disk that is nearly full.
+    pub reclaimable_bytes: u64,
     /// About how much memory the engine uses. 0 for an engine in memory.
     pub memory_bytes: u64,
     /// The part of that which grows with the data, whatever the size of the cache.

@@ -253,6 +253,7 @@ impl Engine for RedbEngine {
             keyspaces: existing.map(|(keyspace, header)| (*keyspace, header.counts)).collect(),
             disk_bytes,
             long_value_bytes: 0,
+            reclaimable_bytes: 0,
             memory_bytes: self.database.cache_stats().used_bytes() as u64 + index_bytes,
             index_bytes,
         }

@@ -325,8 +325,14 @@ impl Engine for SledEngine {
         let tree_bytes = self.durability.file().metadata().map_or(0, |metadata| metadata.len());
         let (disk_bytes, index_bytes) = (tree_bytes + self.values.disk_bytes(), tree_bytes / DISK_BYTES_PER_INDEX_BYTE);
         let memory_bytes = self.cache_bytes.min(tree_bytes) + index_bytes;
-        let long_value_bytes = self.values.live_bytes();
-        Statistics { keyspaces: keyspaces.collect(), disk_bytes, long_value_bytes, memory_bytes, index_bytes }
+        Statistics {
+            keyspaces: keyspaces.collect(),
+            disk_bytes,
+            long_value_bytes: self.values.live_bytes(),
+            reclaimable_bytes: self.values.reclaimable_bytes(),
+            memory_bytes,
+            index_bytes,
+        }
     }
 }
 

@@ -73,6 +73,17 @@ struct ValueFile {
     is_suspect: bool,
 }
 
+impl ValueFile {
+    fn unused_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.live_bytes)
+    }
+
+    /// Whether emptying it is worth the work on a disk that is nearly full.
+    fn is_sparse(&self) -> bool {
+        self.unused_bytes() > self.bytes / UNUSED_PART_MIN
+    }
+}
+
 impl Files {
     /// Those that may be emptied and removed.
     fn closed(&self) -> impl Iterator<Item = (u32, &ValueFile)> {
@@ -172,6 +183,11 @@ impl ValueFiles {
 
     pub(super) fn live_bytes(&self) -> u64 {
         self.lock().live_bytes()
+    }
+
+    /// The unused space of the files that are emptied once the disk is nearly full.
+    pub(super) fn reclaimable_bytes(&self) -> u64 {
+        self.lock().closed().filter(|(_, file)| file.is_sparse()).map(|(_, file)| file.unused_bytes()).sum()
     }
 
     /// Stores values durably. They count as live from now on. Only one thread may call this at a time.
@@ -278,11 +294,10 @@ impl ValueFiles {
     pub(super) fn sparsest(&self, disk: Disk) -> Option<u32> {
         let files = self.lock();
         let in_use = || files.closed().filter(|(_, file)| file.live_bytes > 0);
-        let unused = |file: &ValueFile| file.bytes.saturating_sub(file.live_bytes);
         let (number, file) = in_use().min_by_key(|(_, file)| 1024 * file.live_bytes / file.bytes.max(1))?;
         let is_wasteful =
-            in_use().map(|(_, file)| unused(file)).sum::<u64>() > files.live_bytes().max(UNUSED_BYTES_MIN);
-        let is_needed = disk.is_nearly_full && unused(file) > file.bytes / UNUSED_PART_MIN;
+            in_use().map(|(_, file)| file.unused_bytes()).sum::<u64>() > files.live_bytes().max(UNUSED_BYTES_MIN);
+        let is_needed = disk.is_nearly_full && file.is_sparse();
         ((is_wasteful || is_needed) && file.live_bytes < disk.free_bytes / 2).then_some(number)
     }
 

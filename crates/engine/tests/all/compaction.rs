@@ -193,7 +193,11 @@ fn value_files_are_emptied_one_by_one_when_the_disk_is_nearly_full() {
     };
     let before = reclaim(1 << 30, false);
     assert!(before >= 22 && reclaim(100_000, true) == before, "{before}");
+    let promised = stores.real.statistics().reclaimable_bytes >> 20;
     assert!(reclaim(6 << 20, true) <= 12);
+    let after = reclaim(1 << 30, true);
+    assert!((10..=before - after).contains(&promised), "{promised} MiB promised; {before} became {after}");
+    assert_eq!(stores.real.statistics().reclaimable_bytes, 0);
     assert!(content(&*stores.real) == content(&stores.model));
     assert_eq!(stores.real.take_damage(), None);
 }

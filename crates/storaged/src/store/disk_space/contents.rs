@@ -17,7 +17,7 @@ pub(crate) struct Contents {
     pub(crate) reusable_bytes: u64,
 }
 
-/// Follows the store's size. Engines don't say which parts of their files are unused, so it compares with the fullest moment.
+/// Follows the store's size. Engines don't say which parts of their trees are unused, so it compares with the fullest moment.
 #[derive(Debug, Default)]
 pub(crate) struct ContentsMeter {
     /// The most data that the store's present files have held.
@@ -37,7 +37,8 @@ impl ContentsMeter {
         let data_bytes = scaled.unwrap_or(0).min(copy_bytes.min(estimated_bytes).into()) as u64;
         // For keys that were deleted before the node's start, only the size of the store is known.
         let reusable_bytes = self.peak_bytes.max(store.disk_bytes / WASTE_FACTOR).saturating_sub(data_bytes);
-        Contents { estimated_bytes, data_bytes, reusable_bytes }
+        // Value files are never overwritten. So a store that was emptied and filled again is at its peak, with all that space unused.
+        Contents { estimated_bytes, data_bytes, reusable_bytes: reusable_bytes.max(store.reclaimable_bytes) }
     }
 }
 
@@ -82,5 +83,21 @@ mod tests {
 
         assert_eq!(measure(&mut ContentsMeter::default(), 100, 0, 3_000), (150, 850), "deleted before the start");
         assert_eq!(measure(&mut ContentsMeter::default(), 0, 0, 0), (0, 0));
+    }
+
+    /// Guards against a node that gets its replicas back after an outage, and seems too full for the last of them.
+    #[test]
+    fn space_in_value_files_stays_reusable_when_the_data_returns() {
+        let meter = &mut ContentsMeter::default();
+        assert_eq!(measure(meter, 1_000, 1_000, 1_000), (1_000, 0));
+        let keyspace = Keyspace { partition: PartitionId(0), generation: Generation(2) };
+        let refilled = Statistics {
+            keyspaces: [(keyspace, KeyspaceStatistics { user_records: 0, user_bytes: 1_000 })].into(),
+            disk_bytes: 1_400,
+            long_value_bytes: 1_000,
+            reclaimable_bytes: 400,
+            ..Statistics::default()
+        };
+        assert_eq!(meter.measure(&refilled).reusable_bytes, 400);
     }
 }
