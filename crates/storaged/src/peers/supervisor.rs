@@ -4,8 +4,8 @@
 //! evidence for the viewleader that the peer's process has ended. A slow peer is no evidence.
 
 use crate::basics::identity::AcceptedIdentity;
-use crate::messaging::outbox::peer::PeerOutboxes;
 use crate::messaging::outbox::peer::{PeerOutbox, SenderIdentity, StreamNumber};
+use crate::messaging::outbox::peers::PeerOutboxes;
 use crate::messaging::promise_counter::PromiseCounter;
 use crate::messaging::reports::Reports;
 use crate::messaging::shard_inbox::{ShardInput, Shards};

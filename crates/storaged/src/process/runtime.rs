@@ -10,7 +10,7 @@ use crate::control::ViewleaderEvent;
 use crate::control::storage_report::{StorageCounter, StorageReport};
 use crate::control::view_installer::ViewInstaller;
 use crate::messaging::fencing_tokens::FencingTokens;
-use crate::messaging::outbox::peer::PeerOutboxes;
+use crate::messaging::outbox::peers::PeerOutboxes;
 use crate::messaging::promise_counter::PromiseCounter;
 use crate::messaging::reports::Reports;
 use crate::messaging::session_state::SessionState;

@@ -6,7 +6,7 @@ use crate::basics::identity::AcceptedIdentity;
 use crate::basics::node_metrics::ShardMetrics;
 use crate::basics::partition_traffic::PartitionTraffic;
 use crate::messaging::fencing_tokens::FencingTokens;
-use crate::messaging::outbox::peer::PeerOutboxes;
+use crate::messaging::outbox::peers::PeerOutboxes;
 use crate::messaging::promise_counter::PromiseCounter;
 use crate::messaging::reply_to::ReplyTo;
 use crate::messaging::reports::Reports;

@@ -6,4 +6,5 @@ pub(crate) mod client;
 mod line;
 pub(crate) mod peer;
 pub(crate) mod peer_batch;
+pub(crate) mod peers;
 pub(crate) mod responses;

@@ -1,0 +1,43 @@
+//! All of a node's outboxes for peers, and the delays of their lines.
+
+use super::peer::PeerOutbox;
+use crate::basics::clock::TICK_MS;
+use replcore::Delays;
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+use types::NodeId;
+
+/// The outboxes of all other nodes in the view.
+#[derive(Debug, Default)]
+pub(crate) struct PeerOutboxes {
+    outboxes: RwLock<BTreeMap<NodeId, Arc<PeerOutbox>>>,
+    delays: RwLock<Delays>,
+}
+
+impl PeerOutboxes {
+    /// P78 (slow is not dead): the lines that were slow at the last [`PeerOutboxes::measure_delays`].
+    pub(crate) fn delays(&self) -> Delays {
+        self.delays.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn measure_delays(&self) {
+        let delays = Delays::new(self.all().iter().map(|outbox| (outbox.peer(), outbox.delay_ms())), TICK_MS);
+        *self.delays.write().unwrap_or_else(PoisonError::into_inner) = delays;
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<PeerOutbox>> {
+        self.outboxes.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    pub(crate) fn get(&self, peer: NodeId) -> Option<Arc<PeerOutbox>> {
+        self.outboxes.read().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned()
+    }
+
+    pub(crate) fn insert(&self, outbox: Arc<PeerOutbox>) {
+        self.outboxes.write().unwrap_or_else(PoisonError::into_inner).insert(outbox.peer(), outbox);
+    }
+
+    pub(crate) fn remove(&self, peer: NodeId) -> Option<Arc<PeerOutbox>> {
+        self.outboxes.write().unwrap_or_else(PoisonError::into_inner).remove(&peer)
+    }
+}
