@@ -12,8 +12,8 @@ const DELAY_MIN_MS: u64 = 40;
 const DELAY_MAX_MS: u64 = 5_000;
 /// An answer may be late by this many delays: the queue can grow while the question waits in it.
 const MARGIN: u32 = 2;
-/// A line whose delay is this many times [`Settings::stuck_ticks`] no longer excuses a primary. It may be the only slow one.
-const EXCUSE_TIMES_MAX: u32 = 2;
+/// A line is *very slow* if its delay is this many times [`Settings::stuck_ticks`].
+const VERY_SLOW_TIMES: u32 = 2;
 
 /// The delay of one line. Each measurement counts for as long as its message and the answer may be on their way, unless a later one
 /// outlasts it.
@@ -60,20 +60,42 @@ impl Delays {
         2 * MARGIN * self.0.iter().map(|(_, ticks)| *ticks).max().unwrap_or(0)
     }
 
-    /// The longest grace of these peers that excuses a primary.
-    fn excuse(&self, peers: impl Iterator<Item = NodeId>, settings: &Settings) -> u32 {
-        let too_long = MARGIN * EXCUSE_TIMES_MAX * settings.stuck_ticks;
-        peers.map(|peer| self.grace(peer)).filter(|grace| *grace < too_long).max().unwrap_or(0)
-    }
-
-    /// P56 (all right): how long a commit may take before its partition counts as blocked.
+    /// P56 (all right): how long a commit may take before its partition counts as blocked. A very slow line adds nothing.
     pub(crate) fn commit_ticks_max(&self, voters: impl Iterator<Item = NodeId>, settings: &Settings) -> u32 {
-        settings.stuck_ticks + self.excuse(voters, settings).min(settings.stuck_ticks)
+        let graces = voters.map(|peer| self.grace(peer)).filter(|grace| *grace < MARGIN * very_slow_ticks(settings));
+        settings.stuck_ticks + graces.max().unwrap_or(0).min(settings.stuck_ticks)
     }
+}
 
-    /// P19 (failover): whether a replica that has waited so long for these peers reports it now.
-    pub(crate) fn is_stuck(&self, ticks: u32, peers: impl Iterator<Item = NodeId>, settings: &Settings) -> bool {
-        ticks.is_multiple_of(settings.stuck_ticks) && ticks >= settings.stuck_ticks + self.excuse(peers, settings)
+fn very_slow_ticks(settings: &Settings) -> u32 {
+    VERY_SLOW_TIMES * settings.stuck_ticks
+}
+
+/// P19 (failover): decides when a replica that waits for its peers reports that it is stuck.
+///
+/// Slow lines excuse the wait. A very slow line does so only for a while. That is enough for one long value, but not for a node whose
+/// own line is always too thin.
+#[derive(Clone, Copy, Hash, Debug, Default)]
+pub(crate) struct Patience {
+    /// For how long some line has been very slow.
+    strained_ticks: u32,
+}
+
+impl Patience {
+    /// Must be called at each tick. Returns whether a replica that has waited so long for these peers reports it now.
+    pub(crate) fn is_over(
+        &mut self,
+        waited_ticks: u32,
+        peers: impl Iterator<Item = NodeId>,
+        delays: &Delays,
+        settings: &Settings,
+    ) -> bool {
+        let very_slow = very_slow_ticks(settings);
+        let is_strained = delays.0.iter().any(|(_, ticks)| *ticks >= very_slow);
+        self.strained_ticks = if is_strained { very_slow.min(self.strained_ticks + 1) } else { 0 };
+        let excuses = |grace: &u32| *grace < MARGIN * very_slow || self.strained_ticks < very_slow;
+        let excuse = peers.map(|peer| delays.grace(peer)).filter(excuses).max().unwrap_or(0);
+        waited_ticks.is_multiple_of(settings.stuck_ticks) && waited_ticks >= settings.stuck_ticks + excuse
     }
 }
 

@@ -3,7 +3,7 @@
 //! A takeover is complete when this node's log contains everything that can have been committed. Then the term begins
 //! (`primary/`).
 
-use crate::delays::Delays;
+use crate::delays::{Delays, Patience};
 use crate::effect::Effect;
 use crate::local_replica::LocalReplica;
 use crate::message::Body;
@@ -21,6 +21,7 @@ pub(crate) struct Takeover {
     fetch: Option<Fetch>,
     /// Time since the beginning, or since the last entries that were fetched.
     ticks: u32,
+    patience: Patience,
 }
 
 /// Fetching the entries of a more advanced log.
@@ -53,7 +54,14 @@ impl Takeover {
     /// Begins the takeover of the promised term.
     pub(crate) fn begin(local: &mut LocalReplica, term: Term) -> Takeover {
         assert!(local.promised == term, "{}: takeover of {term} without promising it", local.partition);
-        let takeover = Takeover { term, sealed: BTreeMap::new(), has_sealed: false, fetch: None, ticks: 0 };
+        let takeover = Takeover {
+            term,
+            sealed: BTreeMap::new(),
+            has_sealed: false,
+            fetch: None,
+            ticks: 0,
+            patience: Patience::default(),
+        };
         takeover.ask_for_seals(local);
         takeover
     }
@@ -176,7 +184,8 @@ impl Takeover {
 
     pub(crate) fn on_tick(&mut self, local: &mut LocalReplica, delays: &Delays) -> bool {
         self.ticks += 1;
-        if delays.is_stuck(self.ticks, self.awaited(local), &local.settings) {
+        let awaited = Vec::from_iter(self.awaited(local));
+        if self.patience.is_over(self.ticks, awaited.into_iter(), delays, &local.settings) {
             self.report_stuck(local);
         }
         if let Some(fetch) = &mut self.fetch {

@@ -28,6 +28,7 @@ mod scans;
 pub(crate) mod snapshot_sender;
 pub(crate) mod transactions;
 
+use crate::delays::Patience;
 use crate::effect::{Answer, Effect, RequestHandle};
 use crate::event::Event;
 use crate::local_replica::LocalReplica;
@@ -67,6 +68,7 @@ pub(crate) struct Primary {
     fence_records: FenceRecords,
     /// Time without progress while something waits.
     stuck_ticks: u32,
+    patience: Patience,
     /// Time without a commit while entries wait, even if a follower is catching up meanwhile.
     waiting_ticks: u32,
     /// Of the commits behind the end of the log.
@@ -110,6 +112,7 @@ impl Primary {
             key_expiry: KeyExpiry::default(),
             fence_records: FenceRecords::new(local.settings.fence_records_max),
             stuck_ticks: 0,
+            patience: Patience::default(),
             waiting_ticks: 0,
             commit_lag: Lag::default(),
         };

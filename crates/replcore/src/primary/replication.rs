@@ -293,7 +293,7 @@ impl Primary {
             follower.votes && (follower.matched < self.flushed || owes_round)
         };
         let awaited = self.followers.iter().filter(is_silent).map(|follower| follower.node);
-        if delays.is_stuck(self.stuck_ticks, awaited.clone(), &settings) {
+        if self.patience.is_over(self.stuck_ticks, awaited.clone(), delays, &settings) {
             let unreachable = awaited.collect();
             local.outbox.push(Effect::ReportStuck {
                 term: self.term,

@@ -70,7 +70,7 @@ async fn a_long_value_crosses_each_line_once() {
         let (before, value) = (carried.load(Relaxed), "x".repeat(VALUE_BYTES));
         let (has_complained, _) =
             tokio::join!(leaders.hears_within(Duration::from_secs(4), is_complaint), asker.put("key", &value));
-        assert!(!has_complained);
+        assert!(!has_complained, "a node was reported as silent or stuck");
         let copies = (carried.load(Relaxed) - before) as f64 / VALUE_BYTES as f64;
         assert!((1.0..2.6).contains(&copies), "{copies}");
     };
