@@ -54,14 +54,23 @@ fn could_take(scene: Scene<'_>, node: NodeId, partition: PartitionId) -> bool {
         && percent(scene, node, Some(partition)) <= WELL_PERCENT
 }
 
+/// P66 (room): the replicas for which a node has no room add to the shares of the other nodes in its zone.
+fn share_by_room(scene: Scene<'_>, of: &NodeInfo) -> f64 {
+    let has_room = |node: NodeId| scene.configurations().any(|(partition, _)| could_take(scene, node, partition));
+    let roomy = Vec::from_iter(nodes(scene).filter(|info| info.zone == of.zone && has_room(info.id)));
+    roomy.iter().map(|info| held(scene, info.id).count()).sum::<usize>() as f64 / roomy.len().max(1) as f64
+}
+
 /// No node is too full, or far above its share, while a node of its zone could take one of its replicas and is below the share.
 /// A new node counts as below the share for a node that is too full: that node should have been the first to give.
 fn are_relieved(scene: Scene<'_>, story: Story) -> Finding {
     let plan = &scene.world.ctx.plan;
     let share = f64::from(plan.partitions * u32::from(plan.replication)) / nodes(scene).count() as f64;
     let count = |node: NodeId| held(scene, node).count() as f64;
-    let is_loaded =
-        |info: &&NodeInfo| percent(scene, info.id, None) > FULL_PERCENT || count(info.id) > 1.2 * share + 1.0;
+    let is_loaded = |info: &&NodeInfo| {
+        percent(scene, info.id, None) > FULL_PERCENT
+            || count(info.id) > 1.2 * share.max(share_by_room(scene, info)) + 1.0
+    };
     for full in nodes(scene).filter(is_loaded) {
         let had_priority = story == Story::Grow && percent(scene, full.id, None) > FULL_PERCENT;
         let is_open = |node| count(node) + 1.0 <= share || had_priority && scene.machine(node) >= Some(plan.founders);
