@@ -3,6 +3,7 @@
 //! A thread reads the [`source`] and hands what it finds to a sink. This module writes it. A file is read twice: the first pass is
 //! a dry run, so a mistake in any line is found before the first write.
 
+mod dotenv;
 mod entry;
 mod files;
 mod json;
@@ -36,7 +37,8 @@ const SHOWN_MAX: usize = 20;
     \x20 JSON lines     {\"key\":\"a\",\"value\":\"1\",\"ttl_ms\":60000}, as dhtctl export writes them\n\
     \x20 a JSON array   of such objects\n\
     \x20 a JSON object  {\"a\":\"1\",\"b\":\"2\"}\n\
-    \x20 CSV and TSV    with the columns key, value and optionally ttl_ms\n\
+    \x20 CSV and TSV    with the columns key, value and optionally ttl_ms, or with those that you name\n\
+    \x20 .env files     NAME=value\n\
     \x20 the output of `etcdctl get -w json` and of `consul kv export`, or entries from it\n\n\
     Each key is written like a setr, so existing keys get the new values. ttl_ms counts from now. Keys that depend on a \
     lease are left out, because leases belong to their cluster. So are the keys of etcd namespaces, which begin with _etcd/{.\n\n\

@@ -1,7 +1,8 @@
 //! What an import reads: a file, a pipe or a Redis.
 
 use super::sink::{Found, Sink};
-use super::{files, redis_server};
+use super::table::Columns;
+use super::{dotenv, files, redis_server};
 use crate::terminal::progress::Progress;
 use clap::Args;
 use daemon::Failure;
@@ -34,6 +35,11 @@ pub(super) struct SourceFlags {
     /// The table has no header: each row is a key and its value.
     #[arg(long)]
     no_header: bool,
+    #[command(flatten)]
+    columns: Columns,
+    /// The input is a .env file. That is needed only if it could also be a table, and its name doesn't tell.
+    #[arg(long, conflicts_with_all = ["from", "no_header"])]
+    dotenv: bool,
 }
 
 fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
@@ -63,18 +69,19 @@ pub(super) struct Reading {
 
 impl Source {
     pub(super) fn open(flags: SourceFlags, timeout: Duration) -> Result<Source, Failure> {
-        let SourceFlags { file, from, from_line, encoding, no_header } = flags;
+        let SourceFlags { file, from, from_line, encoding, no_header, columns, dotenv } = flags;
         if let Some(url) = from {
             return Ok(Source::Redis { url, timeout });
         }
         let path = file.unwrap_or_else(|| "-".into());
+        let hints = files::Hints { encoding, no_header, columns, is_dotenv: dotenv || dotenv::is_named(&path) };
         let open = || {
             let is_standard_input = path.as_os_str() == "-";
             let mut file =
                 if is_standard_input { io::stdin().as_fd().try_clone_to_owned()?.into() } else { File::open(&path)? };
             let metadata = file.metadata()?;
             let extent = if metadata.is_file() { Some(file.stream_position()?..metadata.len()) } else { None };
-            Ok(Source::File { file, extent, first_number: from_line, hints: files::Hints { encoding, no_header } })
+            Ok(Source::File { file, extent, first_number: from_line, hints })
         };
         open().map_err(|error: io::Error| Failure::usage(format!("can't read {}: {error}", path.display())))
     }
@@ -106,9 +113,9 @@ impl Source {
                     None => (Progress::hidden(), Progress::of_keys()),
                 };
                 let (file, hints, sink) =
-                    (file.try_clone().map_err(unreadable)?, *hints, Sink::new(sender, *first_number));
+                    (file.try_clone().map_err(unreadable)?, hints.clone(), Sink::new(sender, *first_number));
                 std::thread::spawn(move || {
-                    sink.end(files::read(of_bytes.reading(file), hints, &sink).map_err(Failure::usage));
+                    sink.end(files::read(of_bytes.reading(file), &hints, &sink).map_err(Failure::usage));
                 });
                 Ok(Reading { found, progress })
             }

@@ -1,35 +1,38 @@
 //! CSV, TSV and the tables of Markdown, as spreadsheets save them and people type them.
 //!
-//! The row that names the columns `key` and `value` also tells the delimiter. Without such a row, exactly one delimiter must
+//! The row that names the [columns](Columns) of the keys and values also tells the delimiter. Without such a row, exactly one delimiter must
 //! give two columns, and the first row must not look like a header: its second column may hold anything but values.
 
+mod columns;
 mod rows;
+
+pub(super) use columns::Columns;
 
 use super::sink::{Found, NOT_UTF8, Sink};
 use bytes::Bytes;
+use columns::word;
 use restore::key_lines::{KeyLine, milliseconds};
 use rows::{Row, Rows};
 use std::io::Read;
 
-const DELIMITERS: [u8; 4] = *b"\t;,|";
+pub(super) const DELIMITERS: [u8; 4] = *b"\t;,|";
 /// How much is looked at to find the layout.
-const HEAD_BYTES: usize = 64 << 10;
+pub(super) const HEAD_BYTES: usize = 64 << 10;
 const HEAD_ROWS: usize = 30;
 /// Without a header, the keys begin within this many rows.
 const TITLE_ROWS: usize = 3;
-const KNOWN_COLUMNS: [&str; 4] = ["key", "value", "ttl", "ttl_ms"];
 /// A row that has only such cells is probably a header.
 const USUAL_COLUMNS: [&str; 9] = ["key", "name", "value", "ttl", "ttl_ms", "description", "comment", "note", "notes"];
 const TOTALS: [&str; 5] = ["total", "totals", "subtotal", "grand_total", "sum"];
 /// A cell that is longer is none of these words.
 const WORD_BYTES_MAX: usize = 40;
-const UNKNOWN_LAYOUT: &str = "the format is not recognised; if it is a table, add a row that names the columns key and value; \
-                              dhtctl import --help lists all formats";
+const UNKNOWN_LAYOUT: &str = "the format is not recognised; if it is a table, add a row that names the columns key and value, or \
+                              choose its columns with --key-column and --value-column; dhtctl import --help lists all formats";
 
 /// The first rows, as each delimiter splits them.
 type Tables = [(u8, Vec<Row>); DELIMITERS.len()];
 
-pub(super) fn read(text: impl Read, no_header: bool, sink: &Sink) -> Result<(), String> {
+pub(super) fn read(text: impl Read, no_header: bool, columns: &Columns, sink: &Sink) -> Result<(), String> {
     let (head, text) =
         daemon::input::peek(text, HEAD_BYTES).map_err(|error| format!("can't read the input: {error}"))?;
     let mut tables = DELIMITERS.map(|delimiter| {
@@ -40,22 +43,21 @@ pub(super) fn read(text: impl Read, no_header: bool, sink: &Sink) -> Result<(), 
     if let Some(delimiter) = declared {
         follow_declaration(&mut tables, delimiter);
     }
-    let layout = if no_header { Layout::of_two_columns(&tables)? } else { Layout::find(&tables, sink)? };
+    let layout = if no_header { Layout::of_two_columns(&tables)? } else { Layout::find(&tables, columns, sink)? };
     sink.send(Found::Format(if layout.delimiter == b'\t' { "TSV" } else { "CSV" }));
     let (mut rows, mut header_line, mut is_drawn) = (Rows::new(text, layout.delimiter), None, false);
     while let Some(row) = rows.next()? {
         let follows_header = header_line.is_some_and(|line| row.line == line + 1);
-        let is_header = layout.has_header && is_usual_header(&row, &layout.names);
         if declared.is_some() && row.line == 1 {
             continue;
         }
-        if is_header && column_names(&row) == layout.names {
+        if layout.is_header(&row) {
             header_line = Some(row.line);
         } else if layout.has_header && is_rule(&row, layout.delimiter, follows_header) {
             is_drawn = layout.delimiter == b'|';
         } else if row.line < layout.first_line {
             sink.remark(format!("line {} is skipped as a title", row.line));
-        } else if is_header {
+        } else if layout.has_header && is_usual_header(&row, &layout.names) {
             let why = "it looks like the header of another table; import each table by itself";
             sink.key("line", row.line, Err(why.to_owned()))?;
         } else {
@@ -68,7 +70,7 @@ pub(super) fn read(text: impl Read, no_header: bool, sink: &Sink) -> Result<(), 
 }
 
 /// Excel takes a first line such as `sep=;` for the name of the delimiter.
-fn declared_delimiter(head: &[u8]) -> Option<u8> {
+pub(super) fn declared_delimiter(head: &[u8]) -> Option<u8> {
     let line = head.split(|byte| b"\r\n".contains(byte)).next()?;
     let line = line.strip_prefix(b"\"").and_then(|line| line.strip_suffix(b"\"")).unwrap_or(line);
     let (delimiter, word) = line.split_last()?;
@@ -94,30 +96,13 @@ fn warn_about_key(key: &[u8], line: u64, sink: &Sink) {
     }
 }
 
-/// `TTL (ms)` becomes `ttl_ms`.
-fn word(cell: &[u8]) -> String {
-    let cell = String::from_utf8_lossy(cell).to_lowercase();
-    cell.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect::<Vec<_>>().join("_")
-}
-
-/// If no column is called `key`, then `name` stands for it.
-fn column_names(row: &Row) -> Vec<String> {
-    let mut names: Vec<String> = row.cells.iter().map(word).collect();
-    if !names.iter().any(|name| name == "key")
-        && let Some(name) = names.iter_mut().find(|name| *name == "name")
-    {
-        "key".clone_into(name);
-    }
-    names
-}
-
 /// Whether the row names a key column and another one, and has only usual names or those of this table.
 fn is_usual_header(row: &Row, own_names: &[String]) -> bool {
     let is_key = |cell: &[u8]| cell.len() <= WORD_BYTES_MAX && ["key", "name"].contains(&word(cell).as_str());
     if !row.cells.iter().any(is_key) {
         return false;
     }
-    let (names, filled) = (column_names(row), |cell: &&[u8]| !cell.trim_ascii().is_empty());
+    let (names, filled) = (Columns::default().names(row), |cell: &&[u8]| !cell.trim_ascii().is_empty());
     let is_usual =
         |name: &String| name.is_empty() || USUAL_COLUMNS.contains(&name.as_str()) || own_names.contains(name);
     let named = names.iter().filter(|name| !name.is_empty()).count();
@@ -140,24 +125,28 @@ struct Layout {
     has_header: bool,
     /// Of each column, in lower case.
     names: Vec<String>,
+    columns: Columns,
     first_line: u64,
     /// The header has spaces after its delimiters, so those in other rows are no data either.
     is_padded: bool,
 }
 
 impl Layout {
-    fn find(tables: &Tables, sink: &Sink) -> Result<Layout, String> {
+    fn find(tables: &Tables, columns: &Columns, sink: &Sink) -> Result<Layout, String> {
         let rows = tables.iter().flat_map(|(delimiter, rows)| rows.iter().map(|row| (*delimiter, row)));
-        let headers = rows.filter_map(|(delimiter, row)| Layout::of_header(delimiter, row));
+        let headers = rows.clone().filter_map(|(delimiter, row)| Layout::of_header(delimiter, row, columns));
         if let Some(layout) = headers.min_by_key(|layout| layout.first_line) {
             for (at, name) in layout.names.iter().enumerate().filter(|(_, name)| !name.is_empty()) {
-                if !KNOWN_COLUMNS.contains(&name.as_str()) {
+                if ![columns.key(), columns.value(), "ttl", "ttl_ms"].contains(&name.as_str()) {
                     sink.remark(format!("the column `{name:.40}` is ignored"));
                 } else if layout.column(name) != Some(at) {
                     return Err(format!("line {}: the column `{name}` is there twice; rename one", layout.first_line));
                 }
             }
             return Ok(layout);
+        }
+        if columns.are_named() {
+            return Err(columns.not_found(rows.map(|(_, row)| row)));
         }
         tables.iter().try_for_each(|(delimiter, rows)| refuse_incomplete_header(*delimiter, rows, sink))?;
         let layout = Layout::of_two_columns(tables)?;
@@ -172,11 +161,12 @@ impl Layout {
         Ok(layout)
     }
 
-    fn of_header(delimiter: u8, row: &Row) -> Option<Layout> {
+    fn of_header(delimiter: u8, row: &Row, columns: &Columns) -> Option<Layout> {
         let is_padded = row.cells.iter().skip(1).all(|cell| cell.is_empty() || cell.starts_with(b" "));
         let is_padded = is_padded && row.cells.iter().any(|cell| cell.starts_with(b" "));
-        let layout = Layout { delimiter, has_header: true, names: column_names(row), first_line: row.line, is_padded };
-        layout.column("key").and(layout.column("value")).map(|_| layout)
+        let (names, first_line) = (columns.names(row), row.line);
+        let layout = Layout { delimiter, has_header: true, names, columns: columns.clone(), first_line, is_padded };
+        layout.column(columns.key()).and(layout.column(columns.value())).filter(|_| row.cells.len() > 1).map(|_| layout)
     }
 
     fn of_two_columns(tables: &Tables) -> Result<Layout, String> {
@@ -193,6 +183,7 @@ impl Layout {
             delimiter,
             has_header: false,
             names: vec!["key".into(), "value".into()],
+            columns: Columns::default(),
             first_line,
             is_padded: false,
         })
@@ -200,6 +191,13 @@ impl Layout {
 
     fn column(&self, name: &str) -> Option<usize> {
         self.names.iter().position(|known| known == name)
+    }
+
+    /// Whether the row is this table's header, or repeats it.
+    fn is_header(&self, row: &Row) -> bool {
+        let key =
+            self.column(self.columns.key()).filter(|_| self.has_header).and_then(|at| row.cells.get(at)).map(word);
+        key.is_some_and(|key| key == self.columns.key() || key == "name") && self.columns.names(row) == self.names
     }
 
     fn key_line(&self, row: &Row, is_drawn: bool) -> Result<KeyLine, String> {
@@ -230,7 +228,9 @@ impl Layout {
                 false => Ok(Some(text)),
             }
         };
-        let ttl_ms = match (cell("ttl_ms")?.unwrap_or("").trim(), cell("ttl")?.unwrap_or("").trim()) {
+        let (key, value) = (self.columns.key(), self.columns.value());
+        let ttl = |name| if [key, value].contains(&name) { Ok(None) } else { cell(name) };
+        let ttl_ms = match (ttl("ttl_ms")?.unwrap_or("").trim(), ttl("ttl")?.unwrap_or("").trim()) {
             ("", "") => Ok(None),
             (ttl_ms, "") => milliseconds(ttl_ms).map(Some),
             ("", ttl) => {
@@ -240,7 +240,7 @@ impl Layout {
         };
         let ttl_ms = ttl_ms.map_err(|why| format!("the TTL is not understood: {why}"))?;
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-        KeyLine::new(bytes(cell("key")?.unwrap_or("")), cell("value")?.map(bytes), ttl_ms, 0)
+        KeyLine::new(bytes(cell(key)?.unwrap_or("")), cell(value)?.map(bytes), ttl_ms, 0)
     }
 }
 
@@ -251,10 +251,10 @@ fn refuse_incomplete_header(delimiter: u8, rows: &[Row], sink: &Sink) -> Result<
         let is_underlined = rows.get(at + 1).is_some_and(|next| is_rule(next, delimiter, true));
         if (has("key") || has("value") || is_underlined || is_usual_header(row, &[])) && !sink.skips(row.line) {
             return Err(format!(
-                "line {} looks like a header, but doesn't name both columns key and value: `{:.80}`; name them, or give \
-                 --no-header if the line is data",
+                "line {} looks like a header, but doesn't name both columns key and value: `{:.80}`; choose the \
+                 columns with --key-column and --value-column, or give --no-header if the line is data",
                 row.line,
-                row.cells.iter().map(String::from_utf8_lossy).collect::<Vec<_>>().join(",")
+                row.text()
             ));
         }
         // A title has one cell, and may be followed by the header.

@@ -12,6 +12,13 @@ pub(super) struct Row {
     pub(super) is_well_quoted: bool,
 }
 
+impl Row {
+    /// For messages.
+    pub(super) fn text(&self) -> String {
+        self.cells.iter().map(String::from_utf8_lossy).collect::<Vec<_>>().join(",")
+    }
+}
+
 /// The rows that are not empty.
 pub(super) struct Rows<R> {
     reader: csv::Reader<Recorded<R>>,

@@ -1,0 +1,96 @@
+//! Unpacks a file, and recognises its format by its first bytes.
+
+use super::dotenv::{self, Likeness};
+use super::json;
+use super::sink::Sink;
+use super::table::{self, Columns};
+use daemon::input::{self, Encoding};
+use flate2::read::MultiGzDecoder;
+use std::io::{self, BufRead, BufReader, Cursor, Read};
+
+/// The beginnings of files that can't be imported, and what to do with them.
+const OTHERS: [(&[u8], &str); 6] = [
+    (b"PK\x03\x04", "a workbook or a ZIP archive; save it as CSV, or unpack it"),
+    (b"\xd0\xcf\x11\xe0", "a workbook; save it as CSV"),
+    (b"\xfd7zXZ", "compressed with xz; unpack it"),
+    (b"\x28\xb5\x2f\xfd", "compressed with zstd; unpack it"),
+    (b"BZh91AY", "compressed with bzip2; unpack it"),
+    (b"REDIS00", "a dump of Redis; start a Redis with it, and use --from redis://HOST:PORT"),
+];
+/// Enough to see the name of the first field. Less than any line of JSON has, so a slow pipe is not kept waiting.
+const SIGNIFICANT_BYTES: usize = 10;
+const HEAD_BYTES_MAX: u64 = 64 << 10;
+
+/// What the user has said about a file.
+#[derive(Clone, Default)]
+pub(super) struct Hints {
+    pub(super) encoding: Option<&'static Encoding>,
+    pub(super) no_header: bool,
+    pub(super) columns: Columns,
+    pub(super) is_dotenv: bool,
+}
+
+/// # Errors
+/// One line that says what is wrong, and where.
+pub(super) fn read(source: impl Read, hints: &Hints, sink: &Sink) -> Result<(), String> {
+    let mut text = unpack(source, hints.encoding).map_err(unreadable)?;
+    let (mut head, mut significant) = (Vec::new(), Vec::new());
+    for byte in (&mut text).take(HEAD_BYTES_MAX).bytes() {
+        head.push(byte.map_err(unreadable)?);
+        significant.extend(head.last().filter(|byte| !byte.is_ascii_whitespace()));
+        if significant.len() == SIGNIFICANT_BYTES {
+            break;
+        }
+    }
+    let is_indented = matches!(head.trim_ascii_start(), [b'{', b'\r' | b'\n', ..]);
+    let begins = |text: &str| significant.starts_with(text.as_bytes());
+    let is_line = [r#"{"key""#, r#"{"value""#, r#"{"ttl_ms""#, "{'", "{}", "{key:"].into_iter().any(begins);
+    let text = Cursor::new(head).chain(text);
+    let is_document = [r#"{"header""#, r#"{"kvs""#, r#"{"count""#, "[{", "[]", "[[", "[\""].into_iter().any(begins);
+    let is_object = is_indented || begins("{\"") && !is_line;
+    if (is_document || is_object || is_line) && hints.columns.are_named() {
+        Err("the input is JSON, but --key-column and --value-column are for tables; rename its fields to key and value"
+            .to_owned())
+    } else if is_document {
+        json::read_documents(text, sink)
+    } else if is_object {
+        json::read_objects(text, sink)
+    } else if significant.is_empty() || is_line {
+        json::read_lines(text, sink)
+    } else if begins("```") {
+        Err("line 1 is a Markdown fence; remove the lines with ```".to_owned())
+    } else {
+        // A key with a hash tag begins with a brace, too.
+        read_table_or_dotenv(text, hints, begins("//") || begins("#"), sink)
+    }
+}
+
+fn read_table_or_dotenv(text: impl Read, hints: &Hints, has_comment: bool, sink: &Sink) -> Result<(), String> {
+    let (head, text) = input::peek(text, table::HEAD_BYTES).map_err(unreadable)?;
+    match dotenv::likeness(&head) {
+        _ if hints.no_header || hints.columns.are_named() => {}
+        likeness if hints.is_dotenv || likeness == Likeness::Certain => {
+            return dotenv::read(BufReader::new(text), sink);
+        }
+        Likeness::AlsoATable => sink.remark("warning: this is read as a table; if it is a .env file, give --dotenv"),
+        _ => {}
+    }
+    let advice = if has_comment { "; if the file is JSON, remove the comment at its top" } else { "" };
+    table::read(text, hints.no_header, &hints.columns, sink).map_err(|why| why + advice)
+}
+
+fn unreadable(error: io::Error) -> String {
+    format!("can't read the input: {error}")
+}
+
+fn unpack<'a>(source: impl Read + 'a, encoding: Option<&'static Encoding>) -> io::Result<Box<dyn BufRead + 'a>> {
+    let (head, source) = input::peek(source, 7)?;
+    match OTHERS.iter().find(|(magic, _)| head.starts_with(magic)) {
+        Some((_, what)) => Err(io::Error::other(format!("it is {what}"))),
+        None if head.starts_with(b"\x1f\x8b") => input::decode(MultiGzDecoder::new(source), encoding),
+        None => input::decode(source, encoding),
+    }
+}
+
+#[cfg(test)]
+mod tests;

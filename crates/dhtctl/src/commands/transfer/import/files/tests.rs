@@ -1,0 +1,331 @@
+//! Files of each format, as people and programs write them.
+
+use super::super::sink::Found;
+use super::*;
+use proptest::collection::vec;
+use proptest::prelude::*;
+use restore::key_lines::KeyLine;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+use std::io::Write;
+
+/// The keys, and all remarks.
+fn read_all(source: impl Read, first_number: u64, hints: Hints) -> Result<(Vec<KeyLine>, String), String> {
+    let (sender, mut found) = tokio::sync::mpsc::channel(1000);
+    read(source, &hints, &Sink::new(sender, first_number))?;
+    let (mut lines, mut remarks) = (Vec::new(), String::new());
+    while let Ok(found) = found.try_recv() {
+        match found {
+            Found::Key { line, .. } => lines.push(line),
+            Found::Remark(remark) => remarks += &remark,
+            _ => {}
+        }
+    }
+    Ok((lines, remarks))
+}
+
+fn keys_from(source: impl Read, first_number: u64) -> Result<Vec<KeyLine>, String> {
+    read_all(source, first_number, Hints::default()).map(|(lines, _)| lines)
+}
+
+fn line(key: impl Into<bytes::Bytes>, value: impl Into<bytes::Bytes>) -> KeyLine {
+    KeyLine::new(key.into(), Some(value.into()), None, 0).unwrap()
+}
+
+fn gzip(text: &str) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(text.as_bytes()).unwrap();
+    encoder.finish().unwrap()
+}
+
+#[test]
+fn all_formats_are_recognised() {
+    for text in [
+        "\u{feff}{\"key\":\"n\",\"value\":\"Zoë\",\"ttl_ms\":null}\r\n\r\n{\"key\":\"p\",\"value\":8080}  \r\n",
+        r#"[{"key":"n","value":"Zoë"}, {"key":"p","value":"8080"}]"#,
+        "{\n \"key\": \"n\",\n \"value\": \"Zoë\"\n}\n{\n \"key\": \"p\",\n \"value\": 8080\n}\n",
+        r#"{"header":{"revision":3},"kvs":[{"key":"bg==","version":1,"value":"Wm/Dqw=="},
+                {"key":"bw==","value":"MQ==","lease":7},{"key":"cA==","value":"ODA4MA=="}],"count":3}"#,
+        r#"[{"key":"n","flags":0,"value":"Wm/Dqw=="},{"Key":"p","Flags":0,"LockIndex":0,"Value":"ODA4MA=="}]"#,
+        "key,value\nn,Zoë\np,8080\n",
+        "Settings, 2026;;\r\n;;\r\nNote;Value;Key\r\nx;Zoë;n\r\n;;\r\n;\"8080\";p",
+        "sep=;\rkey;value\rn;Zoë\rkey;value\rp;8080\r",
+        "sep=;\r\nn;Zoë\r\np;8080\r\n",
+        "\"SEP=,\"\nn,Zoë\np,8080\n",
+        "key, value\nn, Zoë\np, 8080\n",
+        "n\tZoë\np\t8080\n",
+        "\u{feff}key,value\nn,Zoë\n\u{feff}\"Key\",\"Value\"\np,8080\n",
+        "n,Zoë\n\u{feff}p,8080\n",
+        "| key | value |\n|:--|--:|\n| n | Zoë |\n| p |  8080 |\n",
+        "key | value\n--- | ---\nn | Zoë\np | 8080\n",
+        "|key|value|\n|-|-|\n|n|Zoë|\n|p|8080|\n",
+        "+-----+-------+\n| key | value |\n+-----+-------+\n| n   | Zoë   |\n| p   | 8080  |\n+-----+-------+\n",
+        r#"{"n":"Zoë","p":8080}"#,
+        "n=Zoë\np=8080",
+        "# a, b\r\n\r\nexport n = 'Zoë' # who\r\n\u{feff}p=\"8080\"\r\n",
+        "n=Zoë\t# who\rp=8080 \r",
+        "{\n  \"n\": \"Zoë\",\n  \"p\": \"8080\"\n}\n",
+    ] {
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for saved in [text.as_bytes(), &utf16, &gzip(text)] {
+            assert_eq!(keys_from(saved, 1), Ok(vec![line("n", "Zoë"), line("p", "8080")]), "{text}");
+        }
+    }
+    assert_eq!(keys_from(&br#"{"key":"a","value":{"x": 1}}"#[..], 1), Ok(vec![line("a", r#"{"x":1}"#)]));
+}
+
+#[test]
+fn mistakes_are_refused_with_their_place() {
+    let packed = gzip("key,value\na,1\n");
+    for (text, expected) in [
+        (&b"{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"val"[..], "line 2 is cut off"),
+        (br#"{"key":"a","value":"1","ttl_ms":0}"#, "line 1: the TTL"),
+        (br#"[{"key":"a","value":"1"},{"key":"b"}]"#, "entry 2: it has no value"),
+        (br#"[{"key":"a","value":"1"}"#, "cut off"),
+        (br#"{"count":3,"items":[]}"#, "`items`"),
+        (b"key,value\r\n\r\na,\"x\r\ny\"\r\nb,1,5\r\n", "line 5: it has more cells"),
+        (b"key,value\na,\"x\nb,2\n", "line 2: a quote"),
+        (b"key,value\na,\"x\nb,\"2\"\n", "line 2: a quote"),
+        (b"key,value\na\n", "line 2: it has no value"),
+        (b"key,value,ttl\na,1,60\n", "line 2: the TTL"),
+        (b"key,value,value\na,1,2\n", "twice"),
+        (b"key,value\na,Zo\xeb\n", "--encoding"),
+        (b"a;1,5\nb;2,5\n", "key and value"),
+        (b"```csv\nkey,value\na,1\n```\n", "Markdown"),
+        (b"// keys\n{\"key\":\"a\",\"value\":\"1\"}\n", "comment"),
+        (b"a,b,c\n", "key and value"),
+        (b"key,description\na,what it is\n", "line 1 looks like a header"),
+        (b"Settings\nKey;Wert;Notiz\na;1;x\n", "line 2 looks like a header"),
+        (b"Setting,Value\na,1\n", "--no-header"),
+        (b"name,comment\na,what it is\n", "header"),
+        (b"Option | Wert\n--- | ---\na | 1\n", "header"),
+        (b"key,value\na,1\nvalue,key\n2,b\n", "line 3: it looks like the header of another table"),
+        (b"key,value\na,1\nkey,description\na,what it is\n", "line 3: it looks like the header"),
+        (b"| key | value |\n|---|---|\n| a | `1` |\n", "line 3: a cell has Markdown"),
+        (b"key,value,ttl_ms\na,1,60.000\n", "line 2: the TTL"),
+        (br#"{"key":"a","value":"1","ttl_ms":1.5}"#, "ttl_ms"),
+        (br#"{"key":"a","flags":0,"value":"MQ==",}"#, "line 1: trailing comma at column 37"),
+        (br#"{"name":"a","value":"1"}"#, "missing field `key`"),
+        (br#"{"key":"a","valeu":"1"}"#, "line 1: it has no value"),
+        (br#"{"key":"a","value":"1","ttl":0}"#, "line 1: the TTL"),
+        (br#"{"key":"a","value":"1","ttl":-5}"#, "the ttl `-5`"),
+        (br#"{"key":"a","value":"1","ttl":"soon"}"#, "the ttl `soon`"),
+        (br#"{"key":"a","value":"1","ttl":1,"ttl_ms":1000}"#, "only one of"),
+        (b"{\"id\":1,\"x\":2}\n{\"id\":2,\"x\":3}\n", "several objects"),
+        (br#"{"a":"1","data":{"b":"2"}}"#, "entry 2: the field `data` has"),
+        (br#"{"a":null}"#, "entry 1: it has no value"),
+        (b"a=1\n\n[section]\n", "line 3: it is not NAME=value"),
+        (b"a='x\ny'\nb=\"x\nc=\"y\"\n", "line 3: a quote is not closed"),
+        (b"a='x\n", "line 1: a quote is not closed"),
+        (b"a=1\nurl=\"http://${a}\"\n", "line 2: the value refers to a variable"),
+        (b"a=$(date)\n", "line 1: the value refers"),
+        (b"a=Zo\xeb\n", "--encoding"),
+        (b"sku,price,stock\na,1,2\n", "--key-column"),
+        (b"PK\x03\x04", "save it as CSV"),
+        (&packed[..packed.len() - 3], "can't read"),
+    ] {
+        let error = keys_from(text, 1).unwrap_err();
+        assert!(error.contains(expected), "{}: {error}", text.escape_ascii());
+    }
+    assert_eq!(keys_from(&b"{\"key\"\n\xff\n{\"key\":\"a\",\"value\":1}"[..], 3), Ok(vec![line("a", "1")]));
+}
+
+#[test]
+fn doubtful_rows_are_read_with_a_warning_or_a_flag() {
+    let (lines, remarks) = read_all(&b"key,value\na,1\nTotal:,1\n"[..], 1, Hints::default()).unwrap();
+    assert!(lines.len() == 2 && remarks.contains("line 3 looks like a row of totals"), "{remarks}");
+    let without_header = read_all(&b"key,value\n--,--\n"[..], 1, Hints { no_header: true, ..Hints::default() });
+    assert_eq!(without_header, Ok((vec![line("key", "value"), line("--", "--")], String::new())));
+    assert_eq!(keys_from(&b"Setting,Value\na,1\n"[..], 2), Ok(vec![line("a", "1")]));
+    assert_eq!(keys_from(&b"name,Ann\nkey,secret\n"[..], 1), Ok(vec![line("name", "Ann"), line("key", "secret")]));
+    for pandas in ["key,value,ttl_ms\na,1,60000.0\n", r#"[{"key":"a","value":1,"ttl_ms":60000.0}]"#] {
+        assert_eq!(keys_from(pandas.as_bytes(), 1).unwrap()[0].lifetime, Some(types::Lifetime::Milliseconds(60_000)));
+    }
+}
+
+fn named(key: &str, value: &str) -> Hints {
+    let column = |name: &str| Some(name.to_owned()).filter(|name| !name.is_empty());
+    Hints { columns: Columns { key_column: column(key), value_column: column(value) }, ..Hints::default() }
+}
+
+#[test]
+fn named_columns_win_over_the_usual_ones() {
+    for (text, key, value) in [
+        ("Prices\nStock;SKU;Net price (€)\n7;a;1\nStock;SKU;Net price (€)\n", "sku", "net_price"),
+        ("key,value,id,old\nx,y,a,1\n", "id", "old"),
+        ("key,value\n1,a\n", "value", "key"),
+        ("name,price\na,1\n", "", "price"),
+        ("id,name\na,1\n", "id", "name"),
+        ("id,value\na,1\n", "id", ""),
+        ("key,ttl\na,1\n", "", "ttl"),
+    ] {
+        let lines = read_all(text.as_bytes(), 1, named(key, value)).map(|(lines, _)| lines);
+        assert_eq!(lines, Ok(vec![line("a", "1")]), "{text}");
+    }
+    for (text, expected) in [
+        ("Prices\nsku;cost;stock\na;1;2\n", "line 2 has `sku,cost,stock`"),
+        ("a,1\nb,2\n", "no row names both columns `sku` and `price`"),
+        ("sku,price,Price\na,1,2\n", "twice"),
+        (r#"[{"sku":"a","price":1}]"#, "are for tables"),
+    ] {
+        let error = read_all(text.as_bytes(), 1, named("sku", "price")).unwrap_err();
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+}
+
+#[test]
+fn values_of_a_dotenv_file_are_read_as_programs_read_them() {
+    for (written, meant) in [
+        ("", ""),
+        (" # none", ""),
+        ("#fff", "#fff"),
+        ("a#b=c, d  # e", "a#b=c, d"),
+        (r"C:\new", r"C:\new"),
+        (r#""a\n\"b\" # \\ \d \${c}""#, "a\n\"b\" # \\ \\d ${c}"),
+        (r"'${a} \n'", r"${a} \n"),
+        ("\"one\r\n\r\n# two\r\nb=3\"", "one\n\n# two\nb=3"),
+        ("5$", "5$"),
+    ] {
+        let read = read_all(format!("a={written}\nz=1\n").as_bytes(), 1, Hints::default());
+        assert_eq!(read, Ok((vec![line("a", meant), line("z", "1")], String::new())), "{written}");
+    }
+    let (lines, remarks) = read_all(&b"a=pa$word\n"[..], 1, Hints::default()).unwrap();
+    assert!(lines == [line("a", "pa$word")] && remarks.contains("line 1: the $"), "{remarks}");
+    assert_eq!(keys_from(&b"a=\"${x}\nb=2\"\nc=3\n"[..], 2), Ok(vec![line("c", "3")]));
+}
+
+/// Guards against a table whose keys contain `=`, and which is now taken for something else.
+#[test]
+fn a_table_that_may_be_a_dotenv_file_stays_a_table() {
+    let text = &b"cn=ann,1\ncn=bob,2\n"[..];
+    let (lines, remarks) = read_all(text, 1, Hints::default()).unwrap();
+    assert!(lines == [line("cn=ann", "1"), line("cn=bob", "2")] && remarks.contains("--dotenv"), "{remarks}");
+    let (lines, _) = read_all(text, 1, Hints { is_dotenv: true, ..Hints::default() }).unwrap();
+    assert_eq!(lines, [line("cn", "ann,1"), line("cn", "bob,2")]);
+}
+
+#[test]
+fn a_declared_delimiter_decides_between_two() {
+    assert_eq!(keys_from(&b"sep=;\na;1,5\nb;2,5\n"[..], 1), Ok(vec![line("a", "1,5"), line("b", "2,5")]));
+}
+
+#[test]
+fn a_ttl_in_json_counts_in_seconds_and_other_fields_cause_one_warning() {
+    let entries = [
+        r#"{"key":"a","value":"1","ttl":3600,"owner":"ann"}"#,
+        r#"{"TTL":"30m","key":"b","note":[1],"value":"1"}"#,
+        r#"{"key":"c","value":"1","ttl":0.3}"#,
+        r#"{"key":"d","value":"1","ttl":-1}"#,
+    ];
+    for text in [entries.join("\n"), format!("[{}]", entries.join(","))] {
+        let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+        let expected = [Some(3_600_000), Some(1_800_000), Some(300), None];
+        let lifetimes = Vec::from_iter(lines.iter().map(|line| line.lifetime));
+        assert_eq!(lifetimes, expected.map(|ms| ms.map(types::Lifetime::Milliseconds)));
+        assert!(remarks.matches("warning").count() == 1 && remarks.contains("`owner`"), "{remarks}");
+    }
+}
+
+/// The ways in which `jq` prints entries: `-c '.[]'`, `'.[]'`, `-c .`, and the last two with sorted fields.
+fn as_jq_prints(entries: &[&str]) -> [String; 5] {
+    let sorted = entries.iter().map(|entry| {
+        let fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(entry).unwrap();
+        serde_json::to_string(&fields).unwrap()
+    });
+    let (lines, sorted) = (entries.join("\n"), Vec::from_iter(sorted));
+    let indented = lines.replace("{\"", "{\n  \"");
+    [lines, indented, format!("[{}]", entries.join(",")), sorted.join("\n"), format!("[{}]", sorted.join(","))]
+}
+
+#[test]
+fn entries_of_other_stores_are_decoded_in_every_container() {
+    for entry in [
+        r#"{"key":"port","flags":0,"value":"NTQzMg=="}"#,
+        r#"{"key":"port","flags":1.8446744073709552e+19,"value":"NTQzMg=="}"#,
+        r#"{"LockIndex":0,"Key":"port","Flags":0,"Value":"NTQzMg==","CreateIndex":7,"ModifyIndex":7}"#,
+        r#"{"Key":"port","Value":"NTQzMg==","ModifyIndex":7}"#,
+        r#"{"key":"cG9ydA==","create_revision":2,"mod_revision":2,"version":1,"value":"NTQzMg=="}"#,
+        r#"{"key":"cG9ydA==","create_revision":"2","version":"1","value":"NTQzMg==","lease":"0"}"#,
+        r#"{"key":"cG9ydA==","modRevision":"2","value":"NTQzMg==","lease":null}"#,
+    ] {
+        let leased = r#"{"key":"bWU=","mod_revision":3,"value":"MQ==","lease":7.587883e+18}"#;
+        for text in as_jq_prints(&[entry, r#"{"key":"port","value":"5432"}"#, leased, entry]) {
+            let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+            assert_eq!(lines, vec![line("port", "5432"); 3], "{text}");
+            assert!(!remarks.contains("warning"), "{text}: {remarks}");
+        }
+    }
+    let empty = [r#"{"key":"YQ==","mod_revision":2}"#, r#"{"Key":"a","Flags":0,"Value":null}"#];
+    for text in as_jq_prints(&empty) {
+        let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+        assert!(lines == vec![line("a", ""); 2] && remarks.contains("--keys-only"), "{text}: {remarks}");
+    }
+}
+
+#[test]
+fn a_marked_entry_that_is_not_encoded_is_refused() {
+    for (entry, expected) in [
+        (r#"{"key":"host","flags":0,"value":"db.internal"}"#, "`flags` like an entry of Consul, but its value"),
+        (r#"{"key":"app/x","mod_revision":2,"value":"MQ=="}"#, "`mod_revision` like an entry of etcd, but its key"),
+        (r#"{"key":"YQ==","mod_revision":2,"value":[1]}"#, "its value is not base64"),
+        (r#"{"key":"a","flags":0}"#, "it has no value"),
+    ] {
+        for text in as_jq_prints(&[entry]) {
+            let error = keys_from(text.as_bytes(), 1).unwrap_err();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+    }
+}
+
+#[test]
+fn other_fields_cause_a_warning_and_never_change_the_format() {
+    for entry in [
+        r#"{"key":"port","value":"5432","ttl":60,"flags":["beta"]}"#,
+        r#"{"key":"port","value":"5432","ttl":60,"flags":null,"version":3,"revision":4}"#,
+        r#"{"key":"port","value":5432,"ttl":60,"flags":0}"#,
+        r#"{"key":"port","value":"NTQzMg==","ttl":60,"flags":0,"owner":"ann"}"#,
+        r#"{"key":"cG9ydA==","value":"NTQzMg==","ttl_ms":60000,"mod_revision":2,"owner":"ann"}"#,
+    ] {
+        for text in as_jq_prints(&[entry]) {
+            let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+            assert_eq!(lines, [KeyLine::new("port".into(), Some("5432".into()), Some(60_000), 0).unwrap()], "{text}");
+            assert!(remarks.contains("warning: fields other than"), "{text}: {remarks}");
+        }
+    }
+}
+
+#[test]
+fn a_mark_without_a_number_is_named_if_the_value_may_be_encoded() {
+    for (value, is_named) in [("NTQzMg==", true), ("db.internal", false)] {
+        let text = format!(r#"{{"key":"a","flags":null,"value":"{value}"}}"#);
+        let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+        assert_eq!((lines, remarks.contains("`flags` is not a number")), (vec![line("a", value)], is_named));
+    }
+}
+
+#[test]
+fn no_format_reads_an_endless_value() {
+    for beginning in [r#"{"key":""#, r#"[{"key":""#, "key,value\na,", "a=1\nb="] {
+        let error = keys_from(beginning.as_bytes().chain(io::repeat(b'x')), 1).unwrap_err();
+        assert!(error.contains("limit"), "{error}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn an_export_reads_back(keys in vec((vec(any::<u8>(), 1..9), any::<String>(), proptest::option::of(1..u64::MAX)), 0..5)) {
+        let new = |(key, value, ttl): (Vec<u8>, String, _)| KeyLine::new(key.into(), Some(value.into()), ttl, 0).unwrap();
+        let lines: Vec<KeyLine> = keys.into_iter().map(new).collect();
+        let text: String = lines.iter().map(KeyLine::to_line).collect();
+        prop_assert_eq!(keys_from(text.as_bytes(), 1), Ok(lines));
+    }
+
+    #[test]
+    fn a_table_reads_back(rows in vec(("a[ a,;\t\"é]{0,5}", "[ a,;\t\"\r\né]{0,6}"), 0..5), delimiter in "[,;\t]") {
+        let mut table = csv::WriterBuilder::new().delimiter(delimiter.as_bytes()[0]).from_writer(Vec::new());
+        table.write_record(["key", "value"]).unwrap();
+        rows.iter().for_each(|(key, value)| table.write_record([key, value]).unwrap());
+        let lines = rows.into_iter().map(|(key, value)| line(key, value)).collect();
+        prop_assert_eq!(keys_from(&table.into_inner().unwrap()[..], 1), Ok(lines));
+    }
+}
