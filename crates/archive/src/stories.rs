@@ -2,9 +2,9 @@
 //! P68 (a local trouble stays local). All times are in seconds.
 
 use crate::block::{Block, Chain, Point, Position};
+use crate::choice::order;
 use crate::continuity::ViewleaderProcesses;
 use crate::moment::{Moment, time_text};
-use crate::order;
 use crate::pack::{self, Label, Origin};
 use crate::reader::Reader;
 use crate::targets::{Objects, Target};
@@ -83,9 +83,9 @@ impl Archive {
     /// The chains in the order that `--at` assumes.
     async fn order_of_chains(&self) -> Vec<Chain> {
         let reader = self.reader().await;
-        let mut histories = order::histories(reader.points_at(&reader.moments()).await.unwrap(), &reader.history());
-        order::sort_histories(&mut histories, &reader.catalog(), &reader.history());
-        histories.iter().map(|points| points[0].chain).collect()
+        let mut timelines = order::timelines(reader.points_at(&reader.moments()).await.unwrap(), &reader.history());
+        order::sort_timelines(&mut timelines, &reader.catalog(), &reader.history());
+        timelines.iter().map(|points| points[0].chain).collect()
     }
 }
 
@@ -146,7 +146,7 @@ async fn no_older_point_stands_in_for_a_lost_one() {
 
 /// After a cold copy is put back, a short history never sees the last pack of the one before, whose clock was ahead.
 #[tokio::test]
-async fn short_histories_keep_their_order() {
+async fn short_timelines_keep_their_order() {
     let first = [point(1, 10_000, 100, 0), point(2, 10_310, 110, 0)];
     let mut archive = Archive::of(&first);
     archive.add_session(first.first(), &[of_history(2, point(1, 10_020, 105, 0))]);
@@ -156,7 +156,7 @@ async fn short_histories_keep_their_order() {
 /// The same, after a merge has erased which pack the short history has seen. The pack that was dated ahead follows the first part of
 /// that merge, and has never seen the second.
 #[tokio::test]
-async fn merged_histories_keep_their_order() {
+async fn merged_timelines_keep_their_order() {
     let (first, ahead) = (point(1, 10_000, 100, 0), point(2, 10_310, 110, 0));
     let short = of_history(2, point(1, 10_020, 105, 0));
     let mut archive = Archive::default();

@@ -69,9 +69,9 @@ impl<'a> Upkeep<'a> {
             let Some(&first) = moments.first() else { continue };
             let mut point = reader.point(first.time_ms).await?;
             // P43 (true times): the first point of another session may be older, although its stamp is not.
-            let mut sessions = BTreeSet::from([first.session()]);
+            let mut sessions = BTreeSet::from([first.session_id()]);
             for moment in moments.iter().filter(|moment| moment.uptime_ms <= first.uptime_ms + RECENT_UPTIME_MS) {
-                if sessions.insert(moment.session()) {
+                if sessions.insert(moment.session_id()) {
                     point.combine_positions(&reader.point(moment.time_ms).await?, u64::min);
                 }
             }

@@ -2,9 +2,9 @@
 
 use super::state::Session;
 use crate::block::Point;
+use crate::choice::overlap::Overlap;
 use crate::error::Error;
 use crate::moment::GAP_MS;
-use crate::overlap::Overlap;
 use tokio::time::Instant;
 
 impl Session<'_> {
@@ -47,7 +47,8 @@ impl Session<'_> {
         self.change(|state| state.is_shared = is_shared);
 
         // P69 (names are not identity).
-        let last_overlap = reader.overlaps().await?.into_iter().filter(Overlap::is_certain).max_by_key(|it| it.to);
+        let last_overlap =
+            reader.overlaps().await?.into_iter().filter(Overlap::proves_two_clusters).max_by_key(|it| it.to);
         let rival = last_overlap.as_ref().filter(|overlap| is_recent(overlap.to.stamp)).map(|_| {
             "another cluster with the same ID writes to it, probably a clone; stop that one's archiver, or give it another target"
         });

@@ -1,17 +1,17 @@
-//! P69 (names are not identity): finds the times at which two clusters have written to an archive.
+//! Step 3 of the [choice](super). P69 (names are not identity): finds the times at which two clusters have written to an archive.
 //!
-//! A clone has the ID and the addresses of its original, but other viewleader processes. So has a cluster that was put back from a cold copy, but
-//! its points come after all others.
+//! A clone has the ID and the addresses of its original, but other viewleader processes. A cluster that was put back from a cold copy
+//! has other processes too, but its points don't overlap with the earlier ones.
 
+use super::order::share_a_process;
 use crate::block::Chain;
 use crate::error::Error;
 use crate::moment::{GAP_MS, Moment, time_text};
-use crate::order::share_a_process;
 use crate::reader::Reader;
 
-/// The chains of one cluster seem to overlap if a late listing has hidden the end of the first, and the wall clock was set back. But
-/// not for this long.
-const CERTAIN_MS: u64 = 45_000;
+/// Two chains of one cluster can seem to overlap for less than this: a late listing has hidden the end of the first chain, and the wall
+/// clock was set back.
+const ONE_CLUSTER_MAX_MS: u64 = 45_000;
 
 /// Two chains without a common viewleader process, of which one began before the other ended.
 pub(crate) struct Overlap {
@@ -22,12 +22,12 @@ pub(crate) struct Overlap {
 }
 
 impl Overlap {
-    /// Whether it has lasted too long for one cluster.
-    pub(crate) fn is_certain(&self) -> bool {
+    /// Whether the overlap has lasted too long for one cluster.
+    pub(crate) fn proves_two_clusters(&self) -> bool {
         self.chains.iter().all(|(_, moments)| {
             let mut within = moments.iter().filter(|moment| (self.from..=self.to).contains(moment));
             let (first, last) = (within.next(), within.next_back());
-            first.zip(last).is_some_and(|(first, last)| last.uptime_ms >= first.uptime_ms + CERTAIN_MS)
+            first.zip(last).is_some_and(|(first, last)| last.uptime_ms >= first.uptime_ms + ONE_CLUSTER_MAX_MS)
         })
     }
 
@@ -36,12 +36,14 @@ impl Overlap {
         format!("two clusters with the same ID have written to it from {from} to {to}")
     }
 
-    pub(crate) fn concerns(&self, chain: Chain, moment: Moment) -> bool {
+    /// Whether the point is in one of the two chains, and not older than the overlap.
+    pub(crate) fn affects(&self, chain: Chain, moment: Moment) -> bool {
         moment >= self.from && self.chains.iter().any(|(own, _)| *own == chain)
     }
 
-    /// If the other chain has points just before and just after the date of this one, it names a point of each chain.
-    pub(crate) fn rivals(&self, chain: Chain, moment: Moment) -> Option<String> {
+    /// Names this point, and the other chain's point for the same date. `None` unless the other chain has points just before and
+    /// just after that date.
+    pub(crate) fn describe_both_points(&self, chain: Chain, moment: Moment) -> Option<String> {
         let own = self.chains.iter().position(|(own, _)| *own == chain)?;
         let (own, others) = (&self.chains[own].1, &self.chains[1 - own].1);
         let surrounds = |pair: &&[Moment]| {
@@ -54,7 +56,7 @@ impl Overlap {
     }
 }
 
-/// A point, and the first one of its chain. By that, the operator can tell the original from the clone.
+/// Names a point, and the first one of its chain. The first point tells the operator which is the original, and which the clone.
 pub(crate) fn describe(moment: Moment, first: Moment) -> String {
     format!("{} (of the points since {})", time_text(moment.time_ms), time_text(first.time_ms))
 }
@@ -82,6 +84,6 @@ impl Reader {
     /// # Errors
     /// If the target can't be read.
     pub async fn times_of_two_clusters(&self) -> Result<Vec<String>, Error> {
-        Ok(self.overlaps().await?.iter().filter(|overlap| overlap.is_certain()).map(Overlap::text).collect())
+        Ok(self.overlaps().await?.iter().filter(|overlap| overlap.proves_two_clusters()).map(Overlap::text).collect())
     }
 }

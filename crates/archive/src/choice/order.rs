@@ -1,7 +1,7 @@
-//! P43 (true times): the order in which points were really made. It has no I/O.
+//! Step 1 of the [choice](super): the order in which points were really made. It has no I/O.
 //!
-//! Stamps tell it, unless a session has not seen the newest packs when it began, and the wall clock was set back. Positions then still
-//! tell it within one cluster's history. Between two histories, nothing may tell it.
+//! Within a timeline, the positions of the partitions give that order. Between two timelines, only the labels of the packs can: each
+//! label names the packs that its archiver had seen.
 
 use crate::block::{Chain, Point};
 use crate::catalog::Catalog;
@@ -11,35 +11,38 @@ use crate::pack::{self, Pack};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Whether one viewleader process has run during both. No cold copy lies between them, and neither is of a clone.
-pub(crate) fn share_a_process(some: &[Point], others: &[Point]) -> bool {
+/// The points of one cluster, oldest first. A clone begins a new timeline, and so does a cluster that is put back from a cold copy.
+pub(crate) type Timeline = Vec<Point>;
+
+/// Whether some viewleader process ran at a point of each list. Then they belong to one timeline.
+pub(super) fn share_a_process(some: &[Point], others: &[Point]) -> bool {
     some.iter().any(|point| others.iter().any(|other| point.processes.vouch_for(&other.processes)))
 }
 
-/// Sorts points. Returns them by history, from the oldest to the newest.
-pub(crate) fn histories(points: Vec<Point>, history: &History) -> Vec<Vec<Point>> {
+/// Divides points into timelines, which come in the order of their first chains.
+pub(crate) fn timelines(points: Vec<Point>, history: &History) -> Vec<Timeline> {
     let mut by_chain: BTreeMap<Chain, Vec<Point>> = BTreeMap::new();
     for point in points {
         by_chain.entry(point.chain).or_default().push(point);
     }
     let processes =
         |points: &[Point]| -> BTreeSet<u64> { points.iter().flat_map(|it| it.processes.0.clone()).collect() };
-    let mut histories: Vec<Vec<Point>> = Vec::new();
+    let mut timelines: Vec<Timeline> = Vec::new();
     for points in history.chains().iter().filter_map(|(chain, _)| by_chain.remove(chain)) {
         let own = processes(&points);
-        match histories.iter_mut().rfind(|others| !processes(others).is_disjoint(&own)) {
+        match timelines.iter_mut().rfind(|others| !processes(others).is_disjoint(&own)) {
             Some(others) => others.extend(points),
-            None => histories.push(points),
+            None => timelines.push(points),
         }
     }
-    for points in &mut histories {
-        points.sort_by_cached_key(|point| (progress(point), point.stamp));
+    for points in &mut timelines {
+        points.sort_by_cached_key(|point| (write_progress(point), point.stamp));
     }
-    histories
+    timelines
 }
 
-/// Whether all of the chain of `earlier` was in the archive when the chain of `later` began. They are of different histories.
-pub(crate) fn is_certainly_before(earlier: &Point, later: &Point, catalog: &Catalog, history: &History) -> bool {
+/// Whether all of the chain of `earlier` was in the archive when the chain of `later` began. The two are of different timelines.
+pub(super) fn is_certainly_before(earlier: &Point, later: &Point, catalog: &Catalog, history: &History) -> bool {
     let packs = catalog.in_order();
     let first_pack =
         |chain| -> Option<&Arc<Pack>> { packs.iter().find(|it| it.entries.iter().any(|it| it.chain == chain)) };
@@ -50,8 +53,8 @@ pub(crate) fn is_certainly_before(earlier: &Point, later: &Point, catalog: &Cata
     has_seen_it && history.first_moment(later.chain).is_some_and(|first| earlier.stamp < first.stamp)
 }
 
-/// Whether the labels lead from one pack back to another. Stamps alone don't show that: a wall clock that was ahead has raised them.
-/// They decide only where a pack between the two is lost. Of a merged ancestor, only the parts from `stamp_min` on count.
+/// Whether the labels lead from `pack` back to `ancestor`. If a pack between the two is lost, its stamp has to do. That is less certain,
+/// because a wall clock that was ahead raises stamps. If the ancestor is merged, only its parts from `stamp_min` on count.
 fn descends_from(pack: &Pack, ancestor: &Pack, stamp_min: u64, catalog: &Catalog) -> bool {
     let mut links = pack.label.follows.clone();
     let mut visited = BTreeSet::new();
@@ -72,35 +75,35 @@ fn descends_from(pack: &Pack, ancestor: &Pack, stamp_min: u64, catalog: &Catalog
     false
 }
 
-/// Sorts histories in the order in which they were written. A history comes after each one that it has seen, and that has not seen it.
-pub(crate) fn sort_histories(histories: &mut [Vec<Point>], catalog: &Catalog, history: &History) {
+/// Sorts timelines in the order in which they were written. If only one of two has seen packs of the other, it is the later one.
+pub(crate) fn sort_timelines(timelines: &mut [Timeline], catalog: &Catalog, history: &History) {
     let find = |point: Option<&Point>| history.points.get(&point?.time_ms);
     let has_seen = |one: &[Point], other: &[Point]| {
         let ends = find(one.last()).zip(find(other.first()));
         ends.is_some_and(|((_, last), (began, first))| descends_from(&last.pack, &first.pack, began.stamp, catalog))
     };
     let is_later = |one: &[Point], other: &[Point]| has_seen(one, other) && !has_seen(other, one);
-    // A history whose first session has missed the newest packs soon sees them, unless it ends before. So where the labels say
-    // nothing, its last stamp is more reliable than its first.
+    // Where the labels say nothing, the last stamps decide. A first stamp may be too low: its session may have missed the newest packs.
     let newest = history.moments().last().copied().unwrap_or_default();
-    histories.sort_by_key(|points| last_reliable_stamp(points, newest));
-    for index in 1..histories.len() {
-        if let Some(place) = histories[..index].iter().position(|other| is_later(other, &histories[index])) {
-            histories[place..=index].rotate_right(1);
+    timelines.sort_by_key(|points| last_reliable_stamp(points, newest));
+    for index in 1..timelines.len() {
+        if let Some(place) = timelines[..index].iter().position(|other| is_later(other, &timelines[index])) {
+            timelines[place..=index].rotate_right(1);
         }
     }
 }
 
-/// A wall clock that was ahead has raised the stamps of its points, perhaps past all those of the next history. So these points count
-/// only if there are no others.
+/// The last stamp of the points that were not dated ahead, or of all points if there are no such ones. A wall clock that was ahead has
+/// raised the stamps of its points, perhaps past all those of the next timeline.
 fn last_reliable_stamp(points: &[Point], newest: Moment) -> Option<u64> {
-    let last = points.iter().max_by_key(|point| (point.moment().fits_before(newest), point.stamp));
+    let last = points.iter().max_by_key(|point| (point.moment().is_consistent_with(newest), point.stamp));
     last.map(|point| point.stamp)
 }
 
-/// The moments as they would be if each session had seen all earlier points. The sorted `histories` give the order of some of them.
-pub(crate) fn restamped(moments: &[Moment], histories: &[Vec<Point>]) -> Vec<Moment> {
-    let true_order = || histories.iter().flatten().map(Point::moment);
+/// Puts the moments of the sorted `timelines` into their true order, and leaves all others in place. Then it counts the stamps and uptimes
+/// anew, as if each session had seen all earlier points.
+pub(super) fn restamped(moments: &[Moment], timelines: &[Timeline]) -> Vec<Moment> {
+    let true_order = || timelines.iter().flatten().map(Point::moment);
     let places: BTreeSet<Moment> = true_order().collect();
     let replacements: BTreeMap<Moment, Moment> = places.into_iter().zip(true_order()).collect();
     let ordered: Vec<Moment> = moments.iter().map(|moment| *replacements.get(moment).unwrap_or(moment)).collect();
@@ -110,7 +113,7 @@ pub(crate) fn restamped(moments: &[Moment], histories: &[Vec<Point>]) -> Vec<Mom
     let mut restamped = vec![ordered[0]];
     for (index, (before, moment)) in ordered.iter().zip(&ordered[1..]).enumerate() {
         let by_wall_clock_ms = moment.time_ms.saturating_sub(before.time_ms);
-        let running_ms = if moment.session() == before.session() {
+        let running_ms = if moment.session_id() == before.session_id() {
             by_wall_clock_ms.min(moment.uptime_ms.saturating_sub(before.uptime_ms))
         } else {
             0
@@ -121,16 +124,17 @@ pub(crate) fn restamped(moments: &[Moment], histories: &[Vec<Point>]) -> Vec<Mom
     restamped
 }
 
-/// Whether the points of both moments have the same keys. `histories` are as [`histories`] returns them.
-pub(crate) fn have_same_keys(one: Moment, other: Moment, histories: &[Vec<Point>]) -> bool {
-    histories.iter().any(|points| {
-        let progress_at = |moment: Moment| points.iter().find(|point| point.time_ms == moment.time_ms).map(progress);
-        progress_at(one).is_some() && progress_at(one) == progress_at(other)
+/// Whether the points of both moments have the same keys. `timelines` are as [`timelines`] returns them.
+pub(super) fn have_same_keys(one: Moment, other: Moment, timelines: &[Timeline]) -> bool {
+    timelines.iter().any(|points| {
+        let write_progress_at =
+            |moment: Moment| points.iter().find(|point| point.time_ms == moment.time_ms).map(write_progress);
+        write_progress_at(one).is_some() && write_progress_at(one) == write_progress_at(other)
     })
 }
 
-/// It grows with each write and each change of the users, within one history.
-fn progress(point: &Point) -> (u64, u128, u64) {
+/// Orders the points of one timeline. It grows with each write and each change of the users.
+fn write_progress(point: &Point) -> (u64, u128, u64) {
     let positions = point.positions.iter().map(|position| u128::from(position.reached)).sum();
     (point.recovered_at, positions, point.epoch)
 }
@@ -158,14 +162,14 @@ mod tests {
         point
     }
 
-    /// A late listing has hidden the last pack of the first history, and the wall clock was set back.
+    /// A late listing has hidden the last pack of the first timeline, and the wall clock was set back.
     #[test]
-    fn a_history_comes_after_one_that_it_has_seen_although_its_stamps_end_first() {
+    fn a_timeline_comes_after_one_that_it_has_seen_although_its_stamps_end_first() {
         let mut catalog = Catalog::default();
         let first = vec![add_point(&mut catalog, 1, 10_000, &[]), add_point(&mut catalog, 1, 30_000, &[10_000])];
         let second = vec![add_point(&mut catalog, 2, 11_000, &[10_000])];
-        let mut histories = [second.clone(), first.clone()];
-        sort_histories(&mut histories, &catalog, &History::of(&catalog, &BTreeSet::new()));
-        assert_eq!(histories, [first, second]);
+        let mut timelines = [second.clone(), first.clone()];
+        sort_timelines(&mut timelines, &catalog, &History::of(&catalog, &BTreeSet::new()));
+        assert_eq!(timelines, [first, second]);
     }
 }
