@@ -60,10 +60,11 @@ impl Delays {
         2 * MARGIN * self.0.iter().map(|(_, ticks)| *ticks).max().unwrap_or(0)
     }
 
-    /// P56 (all right): how long a commit may take before its partition counts as blocked. A very slow line adds nothing.
+    /// P56 (all right): how long a commit may take before its partition counts as blocked. It is longer only if the lines to all voters
+    /// are slow, and none is very slow. Otherwise some replica is in trouble, and clients may have waited for it before.
     pub(crate) fn commit_ticks_max(&self, voters: impl Iterator<Item = NodeId>, settings: &Settings) -> u32 {
-        let graces = voters.map(|peer| self.grace(peer)).filter(|grace| *grace < MARGIN * very_slow_ticks(settings));
-        settings.stuck_ticks + graces.max().unwrap_or(0).min(settings.stuck_ticks)
+        let grace = |peer| Some(self.grace(peer)).filter(|grace| *grace < MARGIN * very_slow_ticks(settings));
+        settings.stuck_ticks + voters.map(grace).min().flatten().unwrap_or(0).min(settings.stuck_ticks)
     }
 }
 
@@ -115,5 +116,16 @@ mod tests {
         assert_eq!(delay.ms(1_500), 300, "a shorter delay is not lost behind a longer one");
         delay.note(2_000, u64::MAX);
         assert_eq!(delay.ms(2_000), DELAY_MAX_MS);
+    }
+
+    /// Guards against a status that says that users notice nothing, while one replica is dead and each write waits for another's line.
+    #[test]
+    fn a_commit_may_take_longer_only_if_all_lines_are_slow() {
+        let settings = Settings { stuck_ticks: 25, ..Settings::default() };
+        let ticks_max = |delays: [u64; 2]| {
+            let voters = [NodeId(2), NodeId(3)];
+            Delays::new(voters.into_iter().zip(delays), 1).commit_ticks_max(voters.into_iter(), &settings)
+        };
+        assert_eq!([[0, 0], [0, 30], [5, 30], [30, 30], [30, 50]].map(ticks_max), [25, 25, 35, 50, 25]);
     }
 }
