@@ -26,7 +26,7 @@ tree=$stage/$name
 install -D --strip -t "$tree/bin" "$programs/dhtctl"
 install -D -m 644 -t "$tree/lib/systemd/system" deploy/*.service
 install -D -m 644 -t "$tree/share/ringleader" deploy/*.toml
-install -D -m 644 -t "$tree/share/doc/ringleader/docs" docs/*
+find docs -type f -exec install -D -m 644 {} "$tree/share/doc/ringleader/{}" \;
 install -D -m 644 -t "$tree/share/doc/ringleader/deploy" deploy/README.md
 install -m 644 README.md "$tree/share/doc/ringleader"
 install -m 644 LICENSE "$tree/share/doc/ringleader/copyright"
@@ -61,7 +61,7 @@ END
 gzip -9n >package/usr/share/doc/ringleader/changelog.gz <<END
 ringleader ($version) unstable; urgency=medium
 
-  * See docs/changelog.md, beside this file.
+  * See docs/reference/changelog.md, beside this file.
 
  -- $maintainer  $(date -uR -r "$programs/dhtctl")
 END

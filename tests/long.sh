@@ -68,7 +68,7 @@ for suite in "${suites[@]}"; do
         outage) # idle watchers through a network outage of two minutes; needs root
             run cargo quick-build --locked
             run tests/e2e/network_outage.sh target/debug/dhtctl ;;
-        security) # the commands of docs/security.md on three network namespaces; needs root
+        security) # the commands of docs/operate/security.md on three network namespaces; needs root
             build_release
             run tests/security/three_hosts.sh ;;
         redis) # programs, replies compared with those of Redis, and the test suites of redis-py and fakeredis

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures a release: runs the command of each table in docs/benchmarks.md, and replaces the table with what it prints.
+"""Measures a release: runs the command of each table in docs/reference/benchmarks.md, and replaces the table with what it prints.
 
 It goes on after a command has failed. Start it again after an interruption: it skips the tables of the present code.
 The machine should do nothing else meanwhile.
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from qualify import TOP, committed_head, is_same_code
 
-PAGE = TOP / "docs/benchmarks.md"
+PAGE = TOP / "docs/reference/benchmarks.md"
 TABLE = re.compile(r"```sh\n(?P<command>[^`]+)\n```\n\n<!-- measured -->\n(?P<text>.*?)<!-- end -->", re.DOTALL)
 COMMIT = re.compile(r"Measured at commit `(\w+)`")
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Qualifies a release: runs each suite of long.sh once, and writes a row for each into docs/qualification.md.
+"""Qualifies a release: runs each suite of long.sh once, and writes a row for each into docs/internals/qualification.md.
 
 It goes on after a suite has failed. Start it again after an interruption: it skips each suite that has passed, unless
 its own inputs have changed since (suite_inputs.py). The logs are in target/qualification, and those of failures stay there.
@@ -14,9 +14,9 @@ from dataclasses import astuple, dataclass, replace
 
 from suite_inputs import TOP, commands_of, paths_of
 
-REPORT = "docs/qualification.md"
+REPORT = "docs/internals/qualification.md"
 # Committing a report doesn't change what was tested.
-NO_REPORTS = [f":!{REPORT}", ":!docs/benchmarks.md"]
+NO_REPORTS = [f":!{REPORT}", ":!docs/reference/benchmarks.md"]
 ALL_BUT_REPORTS = [".", *NO_REPORTS]
 SCRIPT = "tests/long.sh"
 PASSED, NOT_RUN = "passed", "not run"

@@ -24,7 +24,7 @@ INPUTS = {
     "budget": "tests/e2e",
     "spread": "crates/dhtctl tests/e2e/one_node_to_ten_and_back.sh",
     "outage": "crates/dhtctl tests/e2e/network_outage.sh",
-    "security": "crates/dhtctl tests/security docs/security.md",
+    "security": "crates/dhtctl tests/security docs/operate/security.md",
     "redis": "crates/dhtctl tests/redis",
     "etcd": "tests/e2e tests/etcd",
     "bucket": "crates/dhtctl tests/bucket",

@@ -8,13 +8,13 @@ from suite_inputs import INPUTS, TOP, commands_of, paths_of
 
 # A suite, a file that voids its result, and one that doesn't.
 CHANGES = [
-    ("model", "crates/replcore/src/lib.rs", "docs/protocol.md"),
+    ("model", "crates/replcore/src/lib.rs", "docs/internals/protocol.md"),
     ("model", "Cargo.lock", "tests/model/README.md"),
     ("sim", "tests/check/src/lib.rs", "crates/dhtctl/src/lib.rs"),
     ("viewleaders", "tests/doubles/src/lib.rs", "crates/storaged/src/lib.rs"),
     ("redis", "proto/kv.proto", "tests/sim/src/lib.rs"),
-    ("book", "docs/operations.md", "tests/chaos/src/lib.rs"),
-    ("deploy", "deploy/helm/README.md", "docs/operations.md"),
+    ("book", "docs/operate/operations.md", "tests/chaos/src/lib.rs"),
+    ("deploy", "deploy/helm/README.md", "docs/operate/operations.md"),
     ("a-new-suite", "deploy/package.sh", "README.md"),
 ]
 

@@ -106,7 +106,7 @@ fronts:
     requests: { cpu: 500m, memory: 2304Mi }
     limits: { memory: 2304Mi }
 
-# The continuous backup: see ../../docs/backups.md.
+# The continuous backup: see ../../docs/operate/backups.md.
 backup:
   # s3://BUCKET/PREFIX, or a directory on the volume of `claim`. Empty: there is no backup.
   target: ""

@@ -1,4 +1,4 @@
-"""Follows docs/operations.md through every failure, on an encrypted cluster with users and fronts. After each, all keys must be there."""
+"""Follows docs/operate/operations.md through every failure, on an encrypted cluster with users and fronts. After each, all keys must be there."""
 
 import re
 

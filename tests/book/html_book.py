@@ -9,8 +9,8 @@ from reader import ROOT
 def check():
     subprocess.run(["mdbook", "build"], cwd=ROOT, check=True)
     book = ROOT / "target/book"
-    pages = [page for page in ROOT.glob("docs/*.md") if page.name != "SUMMARY.md"]
-    problems = [f"docs/SUMMARY.md lacks {page.name}" for page in pages if not (book / f"{page.stem}.html").exists()]
+    pages = [page.relative_to(ROOT / "docs") for page in ROOT.glob("docs/*/*.md")]
+    problems = [f"docs/SUMMARY.md lacks {page}" for page in pages if not (book / page.with_suffix(".html")).exists()]
     for page in book.rglob("*.html"):
         for name, heading in re.findall(r'<(?:a href|img src)="([^":#]*)(?:#([^"]*))?"', page.read_text()):
             target = page.parent / name if name else page

@@ -1,4 +1,4 @@
-"""Three machines for docs/operations.md, with the settings of deploy/. Each has an address and a small disk of its own.
+"""Three machines for docs/operate/operations.md, with the settings of deploy/. Each has an address and a small disk of its own.
 
 The cluster is encrypted and has users. The operator works with a token, and two machines run etcd fronts."""
 

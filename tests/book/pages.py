@@ -11,14 +11,10 @@ def readme(reader):
     reader.replacements = {
         "cargo quick-build && target/debug/dhtctl": "dhtctl",
         "cargo test --workspace": "",
-        "cargo install --locked --path crates/dhtctl": "mkdir -p ~/.cargo/bin; PATH=~/.cargo/bin:$PATH",
     }
     reader.type("dhtctl getr hello --timeout 1s", "dhtctl playground", code=3)
     reader.read_on()
-    reader.type("dhtctl getr bob", "15")
-    reader.type("man dhtctl-node-drain dhtctl-storaged", "dhtctl node drain n3 n6 --wait", "DHT_DATA_DIR")
-    assert not reader.type("for page in ~/.cargo/share/man/man1/*; do groff -man -Tutf8 -ww -z $page; done")
-    reader.type("source ~/.bash_completion; complete -p dhtctl")
+    reader.type("dhtctl getr user/bob", "15")
 
     # A command that waits says so, but only on a terminal.
     reader.type("dhtctl lock_get jobs ann")
@@ -27,17 +23,47 @@ def readme(reader):
     assert "waiting for the lock" not in reader.type(waits, code=1)
 
 
+def install(reader):
+    reader.replacements = {"cargo install --locked --path crates/dhtctl": "mkdir -p ~/.cargo/bin; PATH=~/.cargo/bin:$PATH"}
+    reader.read_on()
+    reader.type("man dhtctl-node-drain dhtctl-storaged", "dhtctl node drain n3 n6 --wait", "DHT_DATA_DIR")
+    assert not reader.type("for page in ~/.cargo/share/man/man1/*; do groff -man -Tutf8 -ww -z $page; done")
+    reader.type("source ~/.bash_completion; complete -p dhtctl")
+
+
 def tutorial(reader):
     reader.read_on(until="from Ann")
     reader.follow("from Ann", code=5)
     reader.read_on()
+    assert "jobs/" not in reader.type("dhtctl locks")
 
 
-def command_line(reader):
-    reader.take("etcdctl")  # tests/e2e/tests/all/imports.rs starts the other stores.
+def imports(reader):
+    # tests/e2e/tests/all/imports.rs starts the other stores.
+    reader.replacements = {"etcdctl get": "# ", "consul kv": "# ", "dhtctl import --from": "# "}
+    reader.type(r"printf 'key,value\na,1\n' > settings.csv; printf 'sku,stock,price\nb,7,2\n' > prices.csv; echo 'HOSTS=c,d' > .env")
+    reader.type("dhtctl playground")
+    reader.read_on()
+    assert reader.type("dhtctl scan").split() == ["HOSTS", "c,d", "b", "2"]
+
+
+def transactions(reader):
     reader.type("dhtctl playground")
     reader.read_on()
     reader.type("dhtctl getr alice", "-5")
+
+
+def cluster_settings(reader):
+    reader.type("dhtctl playground")
+    shown = reader.type("dhtctl cluster show --output raw")
+    for name in shown.split()[::2]:
+        reader.quote(f"| `{name}` |")
+    reader.read_on()
+
+
+def command_line(reader):
+    reader.type("dhtctl playground")
+    reader.read_on()
     reader.type("dhtctl set a 1", "warning", "setr")
 
 
@@ -55,8 +81,14 @@ def http(reader):
     reader.read_on()
 
 
-def grpc(reader):
+def rust(reader):
     prepare_cargo(reader)
+    reader.type("dhtctl playground")
+    reader.read_on()
+
+
+def grpc(reader):
+    reader.type(f"ln -s {ROOT} ringleader")
     reader.type("dhtctl playground")
     reader.read_on()
     reader.type("dhtctl playground --secure\ncp $DHT_IDENTITY_DIR/authorities.pem .")

@@ -61,8 +61,8 @@ def main():
     items = book["items"]
     for chapter in chapters(items):
         chapter["content"] = rewrite(f"docs/{chapter['source_path']}", chapter["content"])
-    # Before the other pages about running it.
-    place = next(at for at, item in enumerate(items) if isinstance(item, dict) and item.get("PartTitle") == "Running it") + 1
+    # After the checklist for production.
+    place = next(at for at, item in enumerate(items) if isinstance(item, dict) and item.get("PartTitle") == "Operate") + 2
     for path, title in reversed(DEPLOY.items()):
         content = rewrite(path, (ROOT / path).read_text())
         chapter = {

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the commands of the README and the book as they are written there: see README.md.
 
-run.py PROGRAM [PAGE...]    dhtctl, and for example docs/tutorial.md; by default all pages, and mdBook
+run.py PROGRAM [PAGE...]    dhtctl, and for example docs/start/tutorial.md; by default all pages, and mdBook
 """
 
 import os
@@ -21,21 +21,26 @@ from reader import ROOT, Reader, blocks_of
 
 PAGES = {
     "README.md": pages.readme,
-    "docs/tutorial.md": pages.tutorial,
-    "docs/command-line.md": pages.command_line,
-    "docs/backups.md": pages.backups,
-    "docs/users.md": pages.users,
-    "docs/security.md": pages.security,
-    "docs/engines.md": pages.engines,
-    "docs/redis.md": pages.redis,
-    "docs/etcd.md": pages.etcd,
-    "docs/http.md": pages.http,
-    "docs/grpc.md": pages.grpc,
-    "docs/traces.md": traces.traces,
-    "docs/operations.md": bad_day.operations,
+    "docs/start/install.md": pages.install,
+    "docs/start/tutorial.md": pages.tutorial,
+    "docs/start/import.md": pages.imports,
+    "docs/build/transactions.md": pages.transactions,
+    "docs/build/rust.md": pages.rust,
+    "docs/reference/cluster-settings.md": pages.cluster_settings,
+    "docs/reference/command-line.md": pages.command_line,
+    "docs/operate/backups.md": pages.backups,
+    "docs/operate/users.md": pages.users,
+    "docs/operate/security.md": pages.security,
+    "docs/operate/engines.md": pages.engines,
+    "docs/build/redis.md": pages.redis,
+    "docs/build/etcd.md": pages.etcd,
+    "docs/build/http.md": pages.http,
+    "docs/build/grpc.md": pages.grpc,
+    "docs/operate/traces.md": traces.traces,
+    "docs/operate/operations.md": bad_day.operations,
 }
 # Their commands start other tests and benchmarks.
-LEFT_OUT = ["docs/benchmarks.md", "docs/contributing.md"]
+LEFT_OUT = ["docs/reference/benchmarks.md", "docs/internals/contributing.md"]
 PAGE_MAX_S = 1800
 
 
@@ -86,7 +91,7 @@ def main():
         sys.exit("run this as root: it creates namespaces")
     if not chosen:
         html_book.check()
-        for page in (f"docs/{path.name}" for path in ROOT.glob("docs/*.md")):
+        for page in (str(path.relative_to(ROOT)) for path in ROOT.glob("docs/*/*.md")):
             assert page in PAGES or page in LEFT_OUT or not blocks_of(page), f"{page} has commands: add it to PAGES"
     results = [follow_in_isolation(Path(program).resolve(strict=True), page) for page in chosen or PAGES]
     sys.exit(0 if all(results) else 1)

@@ -1,4 +1,4 @@
-"""Follows docs/traces.md, with a collector that is made from OpenTelemetry's own message definitions."""
+"""Follows docs/operate/traces.md, with a collector that is made from OpenTelemetry's own message definitions."""
 
 import json
 import time

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures Ringleader and etcd in three zones with a delay between them, and prints a table for docs/benchmarks.md.
+"""Measures Ringleader and etcd in three zones with a delay between them, and prints a table for docs/reference/benchmarks.md.
 
 Everything runs on this machine, which must have Linux. Servers advertise the ports of a relay, which delays what crosses zones.
 """

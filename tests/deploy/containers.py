@@ -282,7 +282,7 @@ def kubernetes(machine):
         machine.wait_ready(dhtctl, 3, 3)
     print("the Kubernetes manifests work")
 
-    # As in docs/operations.md: a viewleader has lost its volume.
+    # As in docs/operate/operations.md: a viewleader has lost its volume.
     lost = "viewleader-1.viewleader.store.svc"
     machine.stop(lost)
     shutil.rmtree(machine.volume(f"data-{lost}", fs_group=True))

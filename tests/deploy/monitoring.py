@@ -116,9 +116,9 @@ def check(program, work):
                 problems.append(f"{title} shows nothing: {query}")
         raise_alerts(program, leaders, cluster)
         known = set(json.loads(fetch(f"http://127.0.0.1:{PORT}/api/v1/label/__name__/values"))["data"])
-        documented = (MONITORING.parents[1] / "docs/metrics.md").read_text()
+        documented = (MONITORING.parents[1] / "docs/reference/metrics.md").read_text()
         base = {re.sub(r"_(bucket|sum|count)$", "", name) for name in known if not name.startswith(("up", "scrape_"))}
-        problems += [f"docs/metrics.md lacks {name}" for name in sorted(base) if f"`{name}`" not in documented]
+        problems += [f"docs/reference/metrics.md lacks {name}" for name in sorted(base) if f"`{name}`" not in documented]
         for _, title, query in queries:
             names = set(re.findall(r"\b(?:viewleader|storaged|server|log|process|build|front|etcd(?!_namespace))_\w+", query))
             # Without encryption, no authority expires.

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures what a request costs with 3, 10 and 30 storage nodes, for two programs in turn. Prints a table for docs/benchmarks.md."""
+"""Measures what a request costs with 3, 10 and 30 storage nodes. Prints a table for docs/reference/benchmarks.md."""
 
 import argparse
 import json
@@ -52,26 +52,26 @@ def bench(program: pathlib.Path, workload: str, seconds: int, cluster: list[str]
     return result["per_second"], result["servers_processor_us_per_operation"]
 
 
-def row(nodes: int, workload: str, rounds: list[tuple[Figures, Figures]]) -> str:
-    ratios = sorted(new[workload][0] / old[workload][0] for old, new in rounds)
-    old_us, new_us = (statistics.median(it[version][workload][1] for it in rounds) for version in (0, 1))
-    speed = statistics.median(new[workload][0] for _, new in rounds)
-    ratio = f"{statistics.median(ratios):.2f} ({ratios[0]:.2f}–{ratios[-1]:.2f})"
-    return f"| {nodes} | {workload} | {speed:.0f} | {ratio} | {new_us:.1f} | {old_us:.1f} |"
+def row(nodes: int, workload: str, rounds: list[list[Figures]]) -> str:
+    """Each round has the figures of the present program, and then those of the earlier one, if there is one."""
+    speed, cpu_us = (statistics.median(it[0][workload][figure] for it in rounds) for figure in (0, 1))
+    text = f"| {nodes} | {workload} | {speed:.0f} | {cpu_us:.1f} |"
+    ratios = sorted(new[workload][0] / old[workload][0] for new, *earlier in rounds for old in earlier)
+    return f"{text} {statistics.median(ratios):.2f} ({ratios[0]:.2f}–{ratios[-1]:.2f}) |" if ratios else text
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("old", help="an earlier dhtctl, or the commit, branch or tag to build it from")
+    parser.add_argument("old", nargs="?", help="an earlier dhtctl to compare with, or the commit, branch or tag to build it from")
     parser.add_argument("new", nargs="?", default=TOP / "target/release/dhtctl", help="the present one")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=4, help="for each workload")
     arguments = parser.parse_args()
-    old, new = program_of(str(arguments.old)), program_of(str(arguments.new))
-    print("| Nodes | Request | Per second | Ratio to the last release | CPU time (µs) | In the last release |")
-    print("| --- | --- | --- | --- | --- | --- |")
+    programs = [program_of(str(it)) for it in (arguments.new, arguments.old) if it]
+    columns = ["Nodes", "Request", "Per second", "CPU time (µs)"] + ["Ratio to the earlier program"] * bool(arguments.old)
+    print(f"| {' | '.join(columns)} |\n|{' --- |' * len(columns)}")
     for nodes in (3, 10, 30):
-        rounds = [(measure(old, nodes, arguments.seconds), measure(new, nodes, arguments.seconds)) for _ in range(arguments.rounds)]
+        rounds = [[measure(program, nodes, arguments.seconds) for program in programs] for _ in range(arguments.rounds)]
         print("\n".join(row(nodes, workload, rounds) for workload in WORKLOADS), flush=True)
 
 

@@ -57,7 +57,7 @@ class Cluster:
         until(self.is_whole)
 
     def secure(self):
-        """Follows docs/etcd.md. The user `app` has a password and a certificate."""
+        """Follows docs/build/etcd.md. The user `app` has a password and a certificate."""
         self.env["DHT_TOKEN"] = self.add_user("root", "read,write,watch,lock,operate")
         self.front_token = self.add_user("front", "operate --allow read,write,watch:_etcd/")
         self.password = self.add_user("app", "read,write,watch:_etcd/{default}/")

@@ -12,7 +12,7 @@ from names import names
 from program import CRATES, HEAD, Program
 
 HERE = Path(__file__).resolve().parent
-# Where 0.1 and 0.2 contradict each other, 0.2 counts. docs/changelog.md names these.
+# Where 0.1 and 0.2 contradict each other, 0.2 counts. docs/reference/changelog.md names these.
 LOST_IN_0_2 = ("Error::NotAViewleader", "Error::Unheard", "types::mutants", "ErrorCode::ALL", "View { nodes:", "View { configurations:")
 
 

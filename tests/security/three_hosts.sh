@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/security.md on three small machines: see README.md.
+# Runs the commands of docs/operate/security.md on three small machines: see README.md.
 #
 #   tests/security/three_hosts.sh [DIRECTORY]    the directory with dhtctl; target/release by default
 set -euo pipefail
@@ -52,16 +52,16 @@ for host in 10.0.0.1 10.0.0.2 10.0.0.3; do
 done
 
 # The commands for one machine: those in the block after its comment.
-commands() { awk -v "begin=<!-- run on $1 -->" '$0 == begin { found = 1; next } found && /^```$/ { exit } found && !/^```/' docs/security.md; }
+commands() { awk -v "begin=<!-- run on $1 -->" '$0 == begin { found = 1; next } found && /^```$/ { exit } found && !/^```/' docs/operate/security.md; }
 
 count=0
 for host in 10.0.0.1 10.0.0.2 10.0.0.3; do
     lines=$(commands "$host")
-    [ -n "$lines" ] || fail "docs/security.md has no commands for $host"
+    [ -n "$lines" ] || fail "docs/operate/security.md has no commands for $host"
     count=$((count + $(wc -l <<< "$lines")))
     on "$host" "$lines" > "$work/$host.log" 2>&1 || fail "the commands on $host have failed"
 done
-[ "$count" -le 10 ] || fail "docs/security.md needs $count commands, more than ten"
+[ "$count" -le 10 ] || fail "docs/operate/security.md needs $count commands, more than ten"
 say "$count commands have started the cluster"
 
 status() { on 10.0.0.1 "dhtctl --leaders 10.0.0.1:39000 status --output json" 2> /dev/null || true; }

@@ -36,7 +36,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The header or the checksum of a small file is wrong.
-    #[error("cannot use {}: {reason}; replace this server by one with an empty --data-dir, as docs/operations.md describes under \"A machine is lost\"", path.display())]
+    #[error("cannot use {}: {reason}; replace this server by one with an empty --data-dir, as docs/operate/operations.md describes under \"A machine is lost\"", path.display())]
     Corrupt { path: PathBuf, reason: &'static str },
     #[error("cannot use {}: a newer version has written it, in format {found}, but this program knows {known}; nothing was changed; start the newer version", path.display())]
     NewerFormat { path: PathBuf, found: u32, known: u32 },

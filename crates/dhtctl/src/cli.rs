@@ -53,7 +53,7 @@ enum Command {
     Count(prefixes::CountFlags),
     /// Show or change how long a key lives.
     Ttl(ttl::TtlFlags),
-    /// Add to a number. A retry never adds twice.
+    /// Add to a number. It counts once, unless you run the command again.
     Incr(incr::IncrFlags),
     /// Change several keys together, or none of them.
     Txn(txn::TxnFlags),

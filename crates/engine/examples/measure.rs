@@ -1,5 +1,5 @@
 //! Measures what the engines on disk cost: speed, memory, disk space and written bytes. The result is a table for
-//! `docs/benchmarks.md`.
+//! `docs/reference/benchmarks.md`.
 //!
 //! `cargo run --release -p engine --example measure -- [ENGINE,… [KEYS [VALUE_BYTES [CHANGES_PER_CALL]]]]`
 //!

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// An engine that a node can choose. `docs/engines.md` says when to choose which.
+/// An engine that a node can choose. `docs/operate/engines.md` says when to choose which.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum EngineKind {
     #[default]

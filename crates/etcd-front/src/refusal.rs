@@ -103,7 +103,7 @@ pub enum Refusal {
     Uncertified(&'static str),
     #[error("the request is malformed: {0}")]
     Malformed(String),
-    #[error("Ringleader's etcd front does not support {0}; see docs/etcd.md")]
+    #[error("Ringleader's etcd front does not support {0}; see docs/build/etcd.md")]
     Unimplemented(String),
     /// An operator has to act.
     #[error("{0}")]

@@ -21,7 +21,7 @@
 //! "Shard" means a partition here. Scripts rely on the answers' words and field names: they stay as they are. Input that
 //! would be ignored is refused, because it may have been meant to protect something, like a fence.
 //!
-//! docs/http.md is the page for users. A test compares `openapi.json` with what nodes answer: `cargo test -p e2e http_api`.
+//! docs/build/http.md is the page for users. A test compares `openapi.json` with what nodes answer: `cargo test -p e2e http_api`.
 
 mod answer;
 mod conditions;

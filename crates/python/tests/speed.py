@@ -1,4 +1,4 @@
-"""Compares this package with Python's clients of etcd, at etcd: speed.py DHTCTL. docs/benchmarks.md has the method."""
+"""Compares this package with Python's clients of etcd, at etcd: speed.py DHTCTL. docs/reference/benchmarks.md has the method."""
 
 import asyncio
 import os

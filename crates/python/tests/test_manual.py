@@ -16,7 +16,7 @@ def python(*arguments, variables=None):
     assert ended.returncode == 0, ended.stdout + ended.stderr
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/python.md", "docs/keys.md"])
+@pytest.mark.parametrize("page", ["README.md", *(f"docs/build/{name}.md" for name in ("python", "keys", "transactions", "locks", "watches"))])
 def test_the_examples_of(page, cluster, tmp_path):
     examples = re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
     assert examples

@@ -22,7 +22,7 @@
 //! | `execution` | carries out plans, with `steps`, `single_request`, `watched_keys` and `optimistic` |
 //! | `gateway` | a client's way through the dispatcher, and honest errors |
 //!
-//! docs/redis.md is the page for users.
+//! docs/build/redis.md is the page for users.
 
 mod all_keys;
 mod arguments;

@@ -8,7 +8,7 @@
 //! # The protocol in one page
 //!
 //! The *viewleaders* decide which nodes store a partition, and which of its replicas is the *primary*. Each such
-//! decision begins a new *term*. The replicas themselves only move data. `docs/protocol.md` explains the whole
+//! decision begins a new *term*. The replicas themselves only move data. `docs/internals/protocol.md` explains the whole
 //! protocol; its rules are cited where the code keeps them.
 //!
 //! **A write** takes one round trip and one fsync. The primary checks the request against everything in its log,

@@ -12,7 +12,7 @@ pub struct Message {
     pub body: Body,
 }
 
-/// The content of a message. `docs/protocol.md` explains the exchange.
+/// The content of a message. `docs/internals/protocol.md` explains the exchange.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Body {
     /// From the primary: append these entries, which follow `prev`.

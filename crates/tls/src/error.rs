@@ -5,11 +5,11 @@
 pub enum Error {
     #[error("the system provides no random numbers")]
     Random,
-    #[error("the private key can't be read; see docs/operations.md for how to get a new certificate")]
+    #[error("the private key can't be read; see docs/operate/operations.md for how to get a new certificate")]
     Key,
     #[error("the public key is invalid")]
     PublicKey,
-    #[error("the certificate can't be read; see docs/operations.md for how to get a new one")]
+    #[error("the certificate can't be read; see docs/operate/operations.md for how to get a new one")]
     Certificate,
     #[error("can't sign a certificate: {0}")]
     Signing(#[from] rcgen::Error),

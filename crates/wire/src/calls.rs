@@ -1,4 +1,4 @@
-//! The permission matrix: what the sender of each call needs. docs/users.md shows it to people.
+//! The permission matrix: what the sender of each call needs. docs/operate/users.md shows it to people.
 
 use types::access::Needs;
 
@@ -47,7 +47,7 @@ mod tests {
     /// Guards against a call that is missing in the page for operators, or stands there with other needs.
     #[test]
     fn the_documentation_has_every_call() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/users.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/users.md");
         let page = std::fs::read_to_string(page).unwrap();
         let row = |call: &Call| {
             let needs = match call.needs() {
@@ -63,9 +63,9 @@ mod tests {
         };
         let rows: Vec<String> = Call::ALL.iter().map(row).collect();
         let missing: Vec<&String> = rows.iter().filter(|row| !page.contains(row.as_str())).collect();
-        assert!(missing.is_empty(), "docs/users.md lacks these rows: {missing:#?}");
+        assert!(missing.is_empty(), "docs/operate/users.md lacks these rows: {missing:#?}");
         let documented = page.lines().filter(|line| line.starts_with("| `") && line.contains("/")).count();
-        assert_eq!(documented, rows.len(), "docs/users.md has rows for calls that don't exist");
+        assert_eq!(documented, rows.len(), "docs/operate/users.md has rows for calls that don't exist");
     }
 
     /// Guards against a call that nobody checks because its path is read wrongly.

@@ -23,7 +23,7 @@ pub struct Bug {
     /// `CRATE::NAME` once loaded; the file holds only `NAME`.
     pub name: String,
     pub what: String,
-    /// The rule of `docs/protocol.md` that it breaks, or a word for the feature.
+    /// The rule of `docs/internals/protocol.md` that it breaks, or a word for the feature.
     pub rule: String,
     /// Titles of [`Catalogue::references`].
     #[serde(default)]

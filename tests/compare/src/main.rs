@@ -125,7 +125,7 @@ struct Arguments {
     seconds: u64,
     #[arg(long, value_enum, default_value = "table")]
     output: Format,
-    /// Print the table as Markdown, for docs/benchmarks.md.
+    /// Print the table as Markdown, for docs/reference/benchmarks.md.
     #[arg(long, conflicts_with = "output")]
     markdown: bool,
 }

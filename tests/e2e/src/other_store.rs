@@ -44,7 +44,9 @@ impl OtherStore {
     fn start(program: &str, arguments: &str, address: String) -> Result<OtherStore> {
         let (directory, mut command) = (tempfile::tempdir()?, Command::new(program));
         command.args(arguments.split_whitespace()).current_dir(&directory).stdout(Stdio::null()).stderr(Stdio::null());
-        let child = command.spawn().with_context(|| format!("this test needs {program}; see docs/contributing.md"))?;
+        let child = command
+            .spawn()
+            .with_context(|| format!("this test needs {program}; see docs/internals/contributing.md"))?;
         let store = OtherStore { address, child, _directory: directory };
         await_condition("the server listens", || Ok(std::net::TcpStream::connect(&store.address).is_ok()))?;
         Ok(store)

@@ -139,7 +139,7 @@ impl Moment {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// The rule of docs/protocol.md, and the part of it.
+    /// The rule of docs/internals/protocol.md, and the part of it.
     pub promise: &'static str,
     pub what: String,
 }

@@ -4,7 +4,7 @@
 //! - [`dependencies`]: which crate may use which, and which libraries stay out of the pure crates.
 //! - [`import_cycles`]: files and folders of a crate don't import each other in a circle.
 //! - [`layers`]: what each top-level folder of a crate may import.
-//! - [`protocol_rules`]: the rules that the code cites are those of `docs/protocol.md`.
+//! - [`protocol_rules`]: the rules that the code cites are those of `docs/internals/protocol.md`.
 //! - [`links`]: links between documents lead somewhere.
 //! - [`test_switches`]: the product contains no code that only tests use.
 #![cfg(test)]

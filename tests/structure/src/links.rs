@@ -1,4 +1,4 @@
-//! Links in Markdown files to other files of the repository.
+//! Links in Markdown files to other files of the repository, and the pages that programs and alerts name.
 
 use crate::files::{assert_none, read_all, root};
 use std::path::Path;
@@ -22,6 +22,65 @@ fn anchor(heading: &str) -> String {
     kept.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c)).collect::<String>().replace(' ', "-")
 }
 
+fn has_place(page: &Path, place: &str) -> bool {
+    let text = std::fs::read_to_string(page).unwrap_or_default();
+    text.lines().any(|line| line.starts_with('#') && anchor(line) == place)
+}
+
+/// Whether a path such as `docs/page.md#heading` exists.
+fn leads_somewhere(path: &str) -> bool {
+    match path.split_once('#') {
+        Some((page, place)) => has_place(&root().join(page), place),
+        None => root().join(path).exists(),
+    }
+}
+
+/// Guards against a page that has moved, while messages, alerts or comments still send people there.
+#[test]
+fn the_pages_that_the_product_names_exist() {
+    let sources = [("crates", ".rs"), ("crates", ".json"), ("proto", ".proto"), ("deploy", "")];
+    let mut problems = Vec::new();
+    for (file, text) in sources.into_iter().flat_map(|(directory, extension)| read_all(directory, extension)) {
+        for (start, _) in text.match_indices("docs/") {
+            let path = text[start..].split(|c: char| !c.is_ascii_alphanumeric() && !"/-.#".contains(c)).next().unwrap();
+            let path = path.trim_end_matches('.');
+            if path.contains(".md") && !leads_somewhere(path) {
+                problems.push(format!("{file}: there is no {path}"));
+            }
+        }
+    }
+    assert_none(&problems, "Correct these paths.");
+}
+
+/// Programs, settings and alerts of releases up to 0.6 name these, and are still installed.
+#[test]
+fn the_pages_that_releases_name_still_lead_somewhere() {
+    let pages = [
+        ("backups", ""),
+        ("changelog", ""),
+        ("engines", ""),
+        ("etcd", ""),
+        ("http", ""),
+        ("large-clusters", "what-may-fail"),
+        (
+            "operations",
+            "a-certificate-has-expired a-disk-is-full a-namespace-or-a-restore-is-in-trouble a-server-is-sick \
+             a-storage-node-is-dead bits-rot-on-a-disk requests-fail-or-are-slow some-keys-cant-be-read-or-written \
+             some-servers-cant-reach-each-other the-log-is-not-read the-viewleaders-have-no-majority",
+        ),
+        ("security", ""),
+        ("tenants", "credentials limits"),
+        ("users", ""),
+    ];
+    let mut paths = Vec::new();
+    for (page, places) in pages {
+        paths.push(format!("docs/{page}.md"));
+        paths.extend(places.split_whitespace().map(|place| format!("docs/{page}.md#{place}")));
+    }
+    paths.retain(|path| !leads_somewhere(path));
+    assert_none(&paths, "Keep these pages and headings, with a link to where their text is now.");
+}
+
 #[test]
 fn links_lead_to_files_and_headings_that_exist() {
     let mut problems = Vec::new();
@@ -33,13 +92,9 @@ fn links_lead_to_files_and_headings_that_exist() {
             let (path, place) = link.split_once('#').unwrap_or((link, ""));
             let directory = root().join(&file).parent().unwrap().to_owned();
             let target = if path.is_empty() { root().join(&file) } else { directory.join(path) };
-            let has_place = |target: &Path| {
-                let text = std::fs::read_to_string(target).unwrap_or_default();
-                text.lines().any(|line| line.starts_with('#') && anchor(line) == place)
-            };
             if !target.exists() {
                 problems.push(format!("{file}:{line}: there is no {path}"));
-            } else if !place.is_empty() && path.ends_with(".md") | path.is_empty() && !has_place(&target) {
+            } else if !place.is_empty() && path.ends_with(".md") | path.is_empty() && !has_place(&target, place) {
                 problems.push(format!("{file}:{line}: no heading fits #{place}"));
             }
         }

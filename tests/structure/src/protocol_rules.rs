@@ -1,4 +1,4 @@
-//! The rules P1, P2, … : `docs/protocol.md` lists them, `docs/rules-*.md` explain them, and comments in the code cite them.
+//! The rules P1, P2, … : `docs/internals/protocol.md` lists them, `rules-*.md` beside it explain them, and comments in the code cite them.
 
 use crate::files::{assert_none, read_all, root};
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Number and name, from headings like `### P7 (log matching)`.
 fn documented() -> BTreeMap<u32, String> {
     let pages = read_all("docs", ".md");
-    let lines = pages.iter().filter(|(file, _)| file.starts_with("docs/rules-")).flat_map(|(_, text)| text.lines());
+    let lines =
+        pages.iter().filter(|(file, _)| file.starts_with("docs/internals/rules-")).flat_map(|(_, text)| text.lines());
     let headings = lines.filter_map(|line| line.strip_prefix("##")?.trim_start_matches('#').strip_prefix(" P"));
     headings
         .filter(|heading| heading.starts_with(|first: char| first.is_ascii_digit()))
@@ -56,14 +57,17 @@ fn the_code_cites_rules_that_exist_by_their_names() {
             }
         }
     }
-    assert_none(&problems, "docs/protocol.md lists the rules. Cite one as `// P7 (log matching): …`.");
+    assert_none(&problems, "docs/internals/protocol.md lists the rules. Cite one as `// P7 (log matching): …`.");
 }
 
 #[test]
 fn the_index_links_every_rule() {
-    let index = std::fs::read_to_string(root().join("docs/protocol.md")).unwrap();
+    let index = std::fs::read_to_string(root().join("docs/internals/protocol.md")).unwrap();
     let labels = documented().into_iter().map(|(number, name)| format!("[P{number} {name}]"));
-    assert_none(&Vec::from_iter(labels.filter(|label| !index.contains(label))), "docs/protocol.md lacks these links.");
+    assert_none(
+        &Vec::from_iter(labels.filter(|label| !index.contains(label))),
+        "docs/internals/protocol.md lacks these links.",
+    );
 }
 
 #[test]

@@ -20,7 +20,7 @@
 //! *No half transactions.* After step 1 the number of unfinished transactions can only fall. A transaction is over when its
 //! home has committed it and all participants have written their parts, or when it was given up. If all primaries are free
 //! of transactions in step 2, then those that were committed are complete everywhere, and step 3 includes all of their
-//! parts. A message that is still on its way can lock keys again, but never change them (P24 to P27 in docs/rules-transactions.md).
+//! parts. A message that is still on its way can lock keys again, but never change them (P24 to P27 in docs/internals/rules-transactions.md).
 //!
 //! *No effect without its cause.* Let a client write `a`, get the answer, and then write `b`. If step 3 includes `b`, then
 //! `b` reached its primary before step 1 was complete. So `a` was committed before step 3 began, which includes it.

@@ -120,7 +120,7 @@ struct TransactionFields {
     otherwise: Limited<Step>,
     fence: Option<FenceText>,
     all_or_nothing: Option<bool>,
-    /// Without meaning; docs/http.md says who sends it.
+    /// Without meaning; docs/build/http.md says who sends it.
     #[serde(default, rename = "causal-context")]
     _causal_context: IgnoredAny,
 }

@@ -179,7 +179,7 @@ impl GlobalFlags {
     /// Servers just close the connection if a certificate has expired, which looks as if they were down.
     pub(crate) fn explain_expired_certificate(&self, mut failure: Failure) -> Failure {
         if failure.exit == Exit::Unavailable && self.used_expired_certificate.get() == Some(&true) {
-            let advice = "see \"A certificate has expired\" in docs/operations.md";
+            let advice = "see \"A certificate has expired\" in docs/operate/operations.md";
             failure.message = format!("your certificate expired; {advice} ({})", failure.message);
         }
         failure

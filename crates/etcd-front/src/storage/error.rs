@@ -33,7 +33,7 @@ pub enum Error {
     Interrupted(Name),
     #[error("{0}")]
     Credentials(String),
-    #[error("the tenants' authority can't be used: {0}; restore a backup, or see docs/tenants.md")]
+    #[error("the tenants' authority can't be used: {0}; restore a backup, or see docs/operate/tenants.md")]
     Authority(String),
     #[error("can't copy from {url}: {why}")]
     Source { url: String, why: String },

@@ -1,7 +1,7 @@
 //! The cluster's users, as the viewleaders last sent them to this node.
 //!
 //! A copy is on disk. So the node can authenticate clients while no viewleader runs, and does not let everyone in after a
-//! restart. A node that the viewleaders can't reach keeps the users that it has: see docs/users.md.
+//! restart. A node that the viewleaders can't reach keeps the users that it has: see docs/operate/users.md.
 
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;

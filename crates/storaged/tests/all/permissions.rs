@@ -318,7 +318,7 @@ async fn http_has_the_same_permissions() {
     assert_eq!(closed.secret().await.as_deref(), Some("secret"));
 }
 
-/// docs/users.md: a node that the viewleaders can't reach keeps the users that it has. Guards against a node that lets nobody
+/// docs/operate/users.md: a node that the viewleaders can't reach keeps the users that it has. Guards against a node that lets nobody
 /// in when the viewleaders are dead, and against a revoked user who still gets in after the node has heard of it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_user_gets_in_until_the_node_hears_of_it() {
@@ -354,7 +354,7 @@ async fn holding_writes_is_logged() {
     await_audit_line(cluster.directories[0].path(), "hold writes").await;
 }
 
-/// docs/users.md: what a removed user can do at a node that is cut off from the viewleaders. Guards against a user who reaches
+/// docs/operate/users.md: what a removed user can do at a node that is cut off from the viewleaders. Guards against a user who reaches
 /// other nodes through it or keeps its keys after the failover, and against a node that forgets its users with a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_cut_off_serves_a_removed_user_until_the_failover() {

@@ -139,7 +139,7 @@ impl LeadersService {
                     let why = format!(
                         "viewleaders have the key of the authority, so revoking a certificate does not help: block its \
                          machine, remove it (dhtctl leaders remove {member}), then replace the authority (dhtctl cert rotate); \
-                         see docs/security.md"
+                         see docs/operate/security.md"
                     );
                     return Err(error(ErrorCode::Refused, why));
                 }

@@ -1,4 +1,4 @@
-//! `docs/configuration.md` is made from the help of the servers. `UPDATE_GOLDENFILES=1 cargo test -p e2e configuration_page`
+//! `docs/reference/configuration.md` is made from the help of the servers. `UPDATE_GOLDENFILES=1 cargo test -p e2e configuration_page`
 //! writes it again.
 
 use anyhow::{Result, ensure};
@@ -17,7 +17,7 @@ Each setting of a viewleader or storage node can be given in three ways. The fir
 2. a variable: `DHT_DATA_DIR=/data`
 3. a line in the file that `--config` names: `data_dir = \"/data\"`
 
-[deploy/](../deploy/README.md) has files to start from.
+[deploy/](../../deploy/README.md) has files to start from.
 ";
 const ONLY_FLAGS: &str = "It has no file of settings, and a variable only where one is named. It also takes the options of all commands, such as
 `--leaders`, `--token-file` and `--identity-dir`.";
@@ -83,10 +83,12 @@ fn configuration_page_shows_all_settings() -> Result<()> {
             writeln!(page, "| `{}` | {default} | {meaning} |", flag.trim_start_matches("--").replace('-', "_"))?;
         }
     }
-    for (command, title, guide) in [("etcd", "Etcd front", "etcd.md"), ("backup", "Archiver", "backups.md")] {
+    for (command, title, folder, guide) in
+        [("etcd", "Etcd front", "build", "etcd.md"), ("backup", "Archiver", "operate", "backups.md")]
+    {
         writeln!(
             page,
-            "\n## {title}\n\nThis is `dhtctl {command}`, and [{guide}]({guide}) is its guide.\n{ONLY_FLAGS}"
+            "\n## {title}\n\nThis is `dhtctl {command}`, and [{guide}](../{folder}/{guide}) is its guide.\n{ONLY_FLAGS}"
         )?;
         writeln!(page, "\n| Flag | Default | Meaning |\n| --- | --- | --- |")?;
         for Setting { flag, default, variable, meaning } in settings(command)? {
@@ -94,7 +96,7 @@ fn configuration_page_shows_all_settings() -> Result<()> {
             writeln!(page, "| `{flag}`{variable} | {default} | {meaning} |")?;
         }
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(path, page)?;
         return Ok(());
@@ -102,7 +104,7 @@ fn configuration_page_shows_all_settings() -> Result<()> {
     let written = std::fs::read_to_string(path)?;
     ensure!(
         written == page,
-        "docs/configuration.md is out of date: UPDATE_GOLDENFILES=1 cargo test -p e2e configuration_page"
+        "docs/reference/configuration.md is out of date: UPDATE_GOLDENFILES=1 cargo test -p e2e configuration_page"
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A cluster moves from one storage engine to the other, as `docs/engines.md` describes.
+//! A cluster moves from one storage engine to the other, as `docs/operate/engines.md` describes.
 
 use crate::node_changes::{self, await_complete, check_keys, partitions_of, put_keys};
 use anyhow::{Context, Result, ensure};

@@ -73,7 +73,9 @@ fn keys_come_from_redis() -> Result<()> {
     let mut writes = redis::pipe();
     writes.cmd("SELECT").arg(1).set("7", "other").hset("session", "token", "secret").hset("user", "name", "Ann");
     writes.cmd("HEXPIRE").arg(&["session", "600", "FIELDS", "1", "token"]);
-    writes.exec(&mut connect(&server.address)?).context("this test needs Redis 7.4; see docs/contributing.md")?;
+    writes
+        .exec(&mut connect(&server.address)?)
+        .context("this test needs Redis 7.4; see docs/internals/contributing.md")?;
     let said = feed(leaders, &format!("{import}/1"), "", 0)?;
     assert!(
         said.contains("2 new, 0 overwritten") && said.contains("left out 1 key of the type hash whose fields"),

@@ -95,7 +95,7 @@ async fn start_alone(role: Role, directory: &tempfile::TempDir) -> Result<(Proce
 #[ignore = "slow"]
 async fn documented_metrics_exist_from_the_start() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let documented = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md"))?;
+    let documented = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md"))?;
     let sections: Vec<&str> = documented.split("\n## ").collect();
     for (role, title) in [(Role::Viewleader, "Viewleaders"), (Role::Storaged, "Storage nodes")] {
         let (process, _server) = start_alone(role, &directory).await?;

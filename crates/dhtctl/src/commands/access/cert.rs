@@ -101,7 +101,7 @@ pub(crate) async fn cert(globals: &GlobalFlags, action: CertAction) -> Result<Ex
             if matches!(identity, Identity::Node(_) | Identity::Host(_)) {
                 output::note(
                     "Newly started clients still trust its certificate. If the machine was compromised, also replace the \
-                     authority (dhtctl cert rotate) and all tokens (dhtctl user token); see docs/security.md",
+                     authority (dhtctl cert rotate) and all tokens (dhtctl user token); see docs/operate/security.md",
                 );
             }
             Ok(Exit::Done)
@@ -288,7 +288,7 @@ fn days(expires_s: u64) -> u64 {
 pub(crate) fn expiry_warning(directory: &IdentityDirectory) -> Option<String> {
     let (name, expires_s) = certificates(directory).ok()?.into_iter().min_by_key(|(_, expires_s)| *expires_s)?;
     if expires_s <= now_s() {
-        return Some(format!("{name} has expired; see \"A certificate has expired\" in docs/operations.md"));
+        return Some(format!("{name} has expired; see \"A certificate has expired\" in docs/operate/operations.md"));
     }
     let days = days(expires_s);
     (days < EXPIRES_SOON_DAYS).then(|| format!("{name} expires in {days} days; renew it with: dhtctl cert rotate"))

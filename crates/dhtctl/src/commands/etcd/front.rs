@@ -14,8 +14,8 @@ use tls::CertificateFiles;
 #[command(
     after_help = "A front has no disk. Run two or more for each namespace, and give clients the addresses of all. A namespace that \
     has a port and doesn't exist is created. With --tenants, a front serves each namespace that has credentials: see \
-    docs/tenants.md.\n\n\
-    In a cluster with users, the front needs the permissions operate and read,write,watch:_etcd/. docs/etcd.md has recipes for \
+    docs/operate/tenants.md.\n\n\
+    In a cluster with users, the front needs the permissions operate and read,write,watch:_etcd/. docs/build/etcd.md has recipes for \
     Kubernetes and Patroni."
 )]
 pub(crate) struct EtcdFlags {

@@ -1,4 +1,4 @@
-//! The Redis port: what docs/redis.md promises.
+//! The Redis port: what docs/build/redis.md promises.
 
 mod arrival;
 mod databases;

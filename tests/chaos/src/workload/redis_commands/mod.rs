@@ -279,7 +279,7 @@ async fn ask<T: FromRedisValue>(connection: &mut MultiplexedConnection, command:
     outcome_of(command.query_async(connection).await)
 }
 
-/// docs/redis.md says what errors mean.
+/// docs/build/redis.md says what errors mean.
 fn outcome_of<T>(reply: redis::RedisResult<T>) -> RequestOutcome<T> {
     match reply {
         Ok(reply) => RequestOutcome::Done(reply),

@@ -1,4 +1,4 @@
-//! Keeps the truth, and judges by the promises of docs/protocol.md.
+//! Keeps the truth, and judges by the promises of docs/internals/protocol.md.
 //!
 //! The simulated cluster notes its keys and its true time whenever a program asks for an instant. The judge compares what the
 //! archive gives back with those notes.

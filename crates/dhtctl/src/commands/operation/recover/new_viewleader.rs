@@ -123,7 +123,7 @@ pub(super) async fn found(
         let created = new_authority::create_for(&directory, cluster, operator).await?;
         about_authority = format!(
             "\nthe new authority is in {}, with certificates for this host and for the user {operator}; every storage node \
-             needs a new certificate, see docs/operations.md\n\
+             needs a new certificate, see docs/operate/operations.md\n\
              in every token, also those of etcd fronts, replace the part after the dot by {}",
             directory.path().display(),
             fingerprint_text(tls::fingerprint(created.certificate()))
