@@ -66,8 +66,8 @@ struct Arguments {
     /// The commit, branch, tag or dhtctl file to compare with. [default: HEAD if there are uncommitted changes, otherwise HEAD~1]
     #[arg(conflicts_with = "no_base")]
     base: Option<String>,
-    /// Compare only with other stores.
-    #[arg(long, requires = "with")]
+    /// Compare only with other stores. Without any, print the figures alone.
+    #[arg(long)]
     no_base: bool,
     /// Also compare with these stores, which must be installed.
     #[arg(long, value_name = "STORE,…", value_enum, value_delimiter = ',')]
@@ -157,6 +157,7 @@ fn main() -> Result<()> {
     let report = Report::new(&stores, &rounds);
     match arguments.output {
         _ if arguments.markdown => println!("{}", report.markdown()),
+        Format::Table if stores.len() == 1 => println!("{}", report.markdown()),
         Format::Table => println!("{}", report.text()),
         Format::Json => println!("{:#}", report.json()),
     }

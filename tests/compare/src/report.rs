@@ -16,12 +16,13 @@ pub(crate) struct Report {
 struct ComparedFigure {
     load: String,
     figure: Figure,
+    /// The median of the working tree.
+    own: f64,
     comparisons: Vec<Comparison>,
 }
 
 impl Report {
-    /// Takes the samples of each round for each store: the same figures in the same order. There must be at least two
-    /// stores.
+    /// Takes the samples of each round for each store: the same figures in the same order.
     pub(crate) fn new(stores: &[Store], rounds: &[Vec<Vec<Sample>>]) -> Report {
         let stores = stores.iter().map(|store| (store.name, store.description.clone())).collect();
         Report::of(stores, rounds)
@@ -35,6 +36,7 @@ impl Report {
         let compare = |(index, sample): (usize, &Sample)| ComparedFigure {
             load: sample.load.clone(),
             figure: sample.figure,
+            own: Comparison::new(&values(new, index), &values(new, index)).new,
             comparisons: others
                 .iter()
                 .map(|other| Comparison::new(&values(other, index), &values(new, index)))
@@ -75,9 +77,9 @@ impl Report {
     /// One table for all stores. It leaves out the p50, which says little more than the rate.
     pub(crate) fn markdown(&self) -> String {
         let others = &self.stores[1..];
-        let own = match others[0].0 {
-            "without" => "with",
-            "old" => "new",
+        let own = match others.first().map(|(name, _)| *name) {
+            Some("without") => "with",
+            Some("old") => "new",
             _ => "Ringleader",
         };
         let mut text = format!("| | {own} |");
@@ -86,8 +88,7 @@ impl Report {
         }
         text.push_str(&format!("\n| --- | --- |{}\n", " --- | --- |".repeat(others.len())));
         for figure in self.figures.iter().filter(|figure| figure.figure != Figure::P50Ms) {
-            let new = figure.comparisons.first().map_or(0.0, |comparison| comparison.new);
-            text.push_str(&format!("| {}: {} | {} |", figure.load, figure.figure.name(), grouped(new)));
+            text.push_str(&format!("| {}: {} | {} |", figure.load, figure.figure.name(), grouped(figure.own)));
             for Comparison { old, ratio, lowest, highest, .. } in &figure.comparisons {
                 text.push_str(&format!(" {} | **{ratio:.2}** ({lowest:.2}–{highest:.2}) |", grouped(*old)));
             }
@@ -207,6 +208,13 @@ put, 64 clients
 4 differences are larger than the noise."
         );
         assert!(report(3).text().ends_with("0.50–0.50\n\nA verdict needs at least 7 rounds."), "{}", report(3).text());
+    }
+
+    #[test]
+    fn a_single_store_gets_its_medians() {
+        let round = |value| vec![Sample { load: "import".to_owned(), figure: Figure::PerSecond, value }];
+        let report = Report::of(vec![("new", String::new())], &[[300.0, 100.0, 200.0].map(round).into()]);
+        assert_eq!(report.markdown(), "| | Ringleader |\n| --- | --- |\n| import: per second | 200 |\n");
     }
 
     #[test]
