@@ -140,8 +140,8 @@ fn value(rest: &str, lines: &mut Lines<impl BufRead>) -> Result<Result<Value, &'
 
 /// A `#` begins a comment only after a space.
 fn unquoted(rest: &str) -> Result<Value, &'static str> {
-    let comment = [" #", "\t#"].into_iter().filter_map(|mark| rest.find(mark)).min();
-    let text = rest[..comment.unwrap_or(rest.len())].trim_matches([' ', '\t']);
+    let comment = rest.match_indices('#').map(|(at, _)| at).find(|at| rest[..*at].ends_with(char::is_whitespace));
+    let text = rest[..comment.unwrap_or(rest.len())].trim();
     if text.starts_with(['`', '“', '„', '‘']) {
         return Err("the value begins with a backtick or a typographic quote; put it in straight quotes");
     }

@@ -185,6 +185,7 @@ fn values_of_a_dotenv_file_are_read_as_programs_read_them() {
         (r"'${a} \n'", r"${a} \n"),
         ("\"one\r\n\r\n# two\r\nb=3\"", "one\n\n# two\nb=3"),
         ("5$", "5$"),
+        ("5\u{a0}#\u{a0}pasted from a web page", "5"),
     ] {
         let read = read_all(format!("a={written}\nz=1\n").as_bytes(), 1, Hints::default());
         assert_eq!(read, Ok((vec![line("a", meant), line("z", "1")], String::new())), "{written}");
