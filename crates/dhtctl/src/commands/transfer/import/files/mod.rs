@@ -6,6 +6,7 @@ use super::sink::Sink;
 use super::table::{self, Columns};
 use daemon::input::{self, Encoding};
 use flate2::read::MultiGzDecoder;
+use std::fmt::Display;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 /// The beginnings of files that can't be imported, and what to do with them.
@@ -79,7 +80,7 @@ fn read_table_or_dotenv(text: impl Read, hints: &Hints, has_comment: bool, sink:
     table::read(text, hints.no_header, &hints.columns, sink).map_err(|why| why + advice)
 }
 
-fn unreadable(error: io::Error) -> String {
+fn unreadable(error: impl Display) -> String {
     format!("can't read the input: {error}")
 }
 

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 /// The keys, and all remarks.
-fn read_all(source: impl Read, first_number: u64, hints: Hints) -> Result<(Vec<KeyLine>, String), String> {
+fn read_all(source: impl Read, first_number: u64, hints: &Hints) -> Result<(Vec<KeyLine>, String), String> {
     let (sender, mut found) = tokio::sync::mpsc::channel(1000);
-    read(source, &hints, &Sink::new(sender, first_number))?;
+    read(source, hints, &Sink::new(sender, first_number))?;
     let (mut lines, mut remarks) = (Vec::new(), String::new());
     while let Ok(found) = found.try_recv() {
         match found {
@@ -25,7 +25,7 @@ fn read_all(source: impl Read, first_number: u64, hints: Hints) -> Result<(Vec<K
 }
 
 fn keys_from(source: impl Read, first_number: u64) -> Result<Vec<KeyLine>, String> {
-    read_all(source, first_number, Hints::default()).map(|(lines, _)| lines)
+    read_all(source, first_number, &Hints::default()).map(|(lines, _)| lines)
 }
 
 fn line(key: impl Into<bytes::Bytes>, value: impl Into<bytes::Bytes>) -> KeyLine {
@@ -132,9 +132,9 @@ fn mistakes_are_refused_with_their_place() {
 
 #[test]
 fn doubtful_rows_are_read_with_a_warning_or_a_flag() {
-    let (lines, remarks) = read_all(&b"key,value\na,1\nTotal:,1\n"[..], 1, Hints::default()).unwrap();
+    let (lines, remarks) = read_all(&b"key,value\na,1\nTotal:,1\n"[..], 1, &Hints::default()).unwrap();
     assert!(lines.len() == 2 && remarks.contains("line 3 looks like a row of totals"), "{remarks}");
-    let without_header = read_all(&b"key,value\n--,--\n"[..], 1, Hints { no_header: true, ..Hints::default() });
+    let without_header = read_all(&b"key,value\n--,--\n"[..], 1, &Hints { no_header: true, ..Hints::default() });
     assert_eq!(without_header, Ok((vec![line("key", "value"), line("--", "--")], String::new())));
     assert_eq!(keys_from(&b"Setting,Value\na,1\n"[..], 2), Ok(vec![line("a", "1")]));
     assert_eq!(keys_from(&b"name,Ann\nkey,secret\n"[..], 1), Ok(vec![line("name", "Ann"), line("key", "secret")]));
@@ -159,7 +159,7 @@ fn named_columns_win_over_the_usual_ones() {
         ("id,value\na,1\n", "id", ""),
         ("key,ttl\na,1\n", "", "ttl"),
     ] {
-        let lines = read_all(text.as_bytes(), 1, named(key, value)).map(|(lines, _)| lines);
+        let lines = read_all(text.as_bytes(), 1, &named(key, value)).map(|(lines, _)| lines);
         assert_eq!(lines, Ok(vec![line("a", "1")]), "{text}");
     }
     for (text, expected) in [
@@ -168,7 +168,7 @@ fn named_columns_win_over_the_usual_ones() {
         ("sku,price,Price\na,1,2\n", "twice"),
         (r#"[{"sku":"a","price":1}]"#, "are for tables"),
     ] {
-        let error = read_all(text.as_bytes(), 1, named("sku", "price")).unwrap_err();
+        let error = read_all(text.as_bytes(), 1, &named("sku", "price")).unwrap_err();
         assert!(error.contains(expected), "{text}: {error}");
     }
 }
@@ -187,10 +187,10 @@ fn values_of_a_dotenv_file_are_read_as_programs_read_them() {
         ("5$", "5$"),
         ("5\u{a0}#\u{a0}pasted from a web page", "5"),
     ] {
-        let read = read_all(format!("a={written}\nz=1\n").as_bytes(), 1, Hints::default());
+        let read = read_all(format!("a={written}\nz=1\n").as_bytes(), 1, &Hints::default());
         assert_eq!(read, Ok((vec![line("a", meant), line("z", "1")], String::new())), "{written}");
     }
-    let (lines, remarks) = read_all(&b"a=pa$word\n"[..], 1, Hints::default()).unwrap();
+    let (lines, remarks) = read_all(&b"a=pa$word\n"[..], 1, &Hints::default()).unwrap();
     assert!(lines == [line("a", "pa$word")] && remarks.contains("line 1: the $"), "{remarks}");
     assert_eq!(keys_from(&b"a=\"${x}\nb=2\"\nc=3\n"[..], 2), Ok(vec![line("c", "3")]));
 }
@@ -199,9 +199,9 @@ fn values_of_a_dotenv_file_are_read_as_programs_read_them() {
 #[test]
 fn a_table_that_may_be_a_dotenv_file_stays_a_table() {
     let text = &b"cn=ann,1\ncn=bob,2\n"[..];
-    let (lines, remarks) = read_all(text, 1, Hints::default()).unwrap();
+    let (lines, remarks) = read_all(text, 1, &Hints::default()).unwrap();
     assert!(lines == [line("cn=ann", "1"), line("cn=bob", "2")] && remarks.contains("--dotenv"), "{remarks}");
-    let (lines, _) = read_all(text, 1, Hints { is_dotenv: true, ..Hints::default() }).unwrap();
+    let (lines, _) = read_all(text, 1, &Hints { is_dotenv: true, ..Hints::default() }).unwrap();
     assert_eq!(lines, [line("cn", "ann,1"), line("cn", "bob,2")]);
 }
 
@@ -219,7 +219,7 @@ fn a_ttl_in_json_counts_in_seconds_and_other_fields_cause_one_warning() {
         r#"{"key":"d","value":"1","ttl":-1}"#,
     ];
     for text in [entries.join("\n"), format!("[{}]", entries.join(","))] {
-        let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+        let (lines, remarks) = read_all(text.as_bytes(), 1, &Hints::default()).unwrap();
         let expected = [Some(3_600_000), Some(1_800_000), Some(300), None];
         let lifetimes = Vec::from_iter(lines.iter().map(|line| line.lifetime));
         assert_eq!(lifetimes, expected.map(|ms| ms.map(types::Lifetime::Milliseconds)));
@@ -251,14 +251,14 @@ fn entries_of_other_stores_are_decoded_in_every_container() {
     ] {
         let leased = r#"{"key":"bWU=","mod_revision":3,"value":"MQ==","lease":7.587883e+18}"#;
         for text in as_jq_prints(&[entry, r#"{"key":"port","value":"5432"}"#, leased, entry]) {
-            let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+            let (lines, remarks) = read_all(text.as_bytes(), 1, &Hints::default()).unwrap();
             assert_eq!(lines, vec![line("port", "5432"); 3], "{text}");
             assert!(!remarks.contains("warning"), "{text}: {remarks}");
         }
     }
     let empty = [r#"{"key":"YQ==","mod_revision":2}"#, r#"{"Key":"a","Flags":0,"Value":null}"#];
     for text in as_jq_prints(&empty) {
-        let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+        let (lines, remarks) = read_all(text.as_bytes(), 1, &Hints::default()).unwrap();
         assert!(lines == vec![line("a", ""); 2] && remarks.contains("--keys-only"), "{text}: {remarks}");
     }
 }
@@ -288,7 +288,7 @@ fn other_fields_cause_a_warning_and_never_change_the_format() {
         r#"{"key":"cG9ydA==","value":"NTQzMg==","ttl_ms":60000,"mod_revision":2,"owner":"ann"}"#,
     ] {
         for text in as_jq_prints(&[entry]) {
-            let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+            let (lines, remarks) = read_all(text.as_bytes(), 1, &Hints::default()).unwrap();
             assert_eq!(lines, [KeyLine::new("port".into(), Some("5432".into()), Some(60_000), 0).unwrap()], "{text}");
             assert!(remarks.contains("warning: fields other than"), "{text}: {remarks}");
         }
@@ -299,7 +299,7 @@ fn other_fields_cause_a_warning_and_never_change_the_format() {
 fn a_mark_without_a_number_is_named_if_the_value_may_be_encoded() {
     for (value, is_named) in [("NTQzMg==", true), ("db.internal", false)] {
         let text = format!(r#"{{"key":"a","flags":null,"value":"{value}"}}"#);
-        let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+        let (lines, remarks) = read_all(text.as_bytes(), 1, &Hints::default()).unwrap();
         assert_eq!((lines, remarks.contains("`flags` is not a number")), (vec![line("a", value)], is_named));
     }
 }
