@@ -151,6 +151,7 @@ impl Stage {
             sleep(ms(3000)).await;
             self.ledger.close();
         };
+        let processes = &processes;
         let programs = processes.iter().map(|process| {
             Box::pin(async move {
                 tokio::join!(
@@ -161,7 +162,7 @@ impl Stage {
                     locks::list(process),
                     keys::sign_up(process),
                     keys::read_own_writes(process),
-                    watches::keep_a_cache(process),
+                    watches::keep_caches(process, processes),
                 );
             })
         });

@@ -4,6 +4,7 @@ use super::process::Process;
 use crate::world::{locked, ms};
 use bytes::Bytes;
 use client::{PutOutcome, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
+use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::{Instant, sleep, timeout};
 use types::{Condition, Seq};
@@ -11,8 +12,10 @@ use types::{Condition, Seq};
 /// How long a watch may take to notice that a partition is away.
 const NOTICED_WITHIN: std::time::Duration = ms(6000);
 
-#[derive(Default)]
-struct Cache(BTreeMap<Bytes, Seq>);
+struct Cache {
+    target: WatchTarget,
+    versions: BTreeMap<Bytes, Seq>,
+}
 
 impl Cache {
     fn apply(&mut self, process: &Process, event: WatchEvent) {
@@ -20,7 +23,7 @@ impl Cache {
             return;
         };
         process.world.count("events");
-        if self.0.insert(key.clone(), version).is_some_and(|before| before >= version) {
+        if self.versions.insert(key.clone(), version).is_some_and(|before| before >= version) {
             process.violated("watches", &format!("the version {version} of {key:?} comes twice, or too late"));
         }
     }
@@ -28,23 +31,35 @@ impl Cache {
     /// A key of which the cache lacks a write that was acknowledged before this time.
     fn outdated(&self, process: &Process, before: Instant) -> Option<String> {
         let writes = locked(&process.ledger.writes);
-        let mut old = writes.iter().take_while(|write| write.at < before);
-        old.find(|write| self.0.get(write.key.as_bytes()) < Some(&write.version)).map(|write| write.key.clone())
+        let is_watched = |key: &str| match &self.target {
+            WatchTarget::Key(watched) => watched == key,
+            WatchTarget::Prefix(prefix) => key.as_bytes().starts_with(prefix),
+        };
+        let mut old = writes.iter().take_while(|write| write.at < before).filter(|write| is_watched(&write.key));
+        old.find(|write| self.versions.get(write.key.as_bytes()) < Some(&write.version)).map(|write| write.key.clone())
     }
 }
 
-pub(crate) async fn keep_a_cache(process: &Process) {
+/// A watch of a prefix needs all nodes, so any cut shows in a failed subscription. Only a watch of one key can be left with nothing but
+/// a primary that was replaced.
+pub(crate) async fn keep_caches(process: &Process, writers: &[Process]) {
+    let keys = writers.iter().map(|writer| WatchTarget::Key(format!("service/{}/0", writer.host).into()));
+    let targets = keys.chain([WatchTarget::Prefix("service/".into())]);
+    join_all(targets.map(|target| keep_a_cache(process, target))).await;
+}
+
+async fn keep_a_cache(process: &Process, target: WatchTarget) {
     process.world.pause(0, 4000).await;
     // A watch may fail while it loads.
-    while let Err(error) = follow(process).await {
+    while let Err(error) = follow(process, target.clone()).await {
         process.failed("progress", &format!("a watch: {error}"));
         sleep(ms(100)).await;
     }
 }
 
-async fn follow(process: &Process) -> Result<(), client::Error> {
-    let mut watch = process.client.watch(WatchTarget::Prefix("service/".into()), WatchFrom::Current)?;
-    let (mut cache, began, mut closed_at) = (Cache::default(), Instant::now(), None);
+async fn follow(process: &Process, target: WatchTarget) -> Result<(), client::Error> {
+    let mut watch = process.client.watch(target.clone(), WatchFrom::Current)?;
+    let (mut cache, began, mut closed_at) = (Cache { target, versions: BTreeMap::new() }, Instant::now(), None);
     while closed_at.is_none_or(|at: Instant| at.elapsed() < ms(5000)) {
         match timeout(ms(200), watch.next_update()).await.ok().transpose()? {
             Some(WatchUpdate::Event(event)) => cache.apply(process, event),
