@@ -22,7 +22,7 @@ pub enum WhenIdle {
 impl WhenIdle {
     /// How long a client may acknowledge nothing. If its connection ends during an outage, the client never learns that, and one
     /// that only listens waits for ever.
-    fn patience(self) -> Duration {
+    pub fn patience(self) -> Duration {
         match self {
             WhenIdle::Silent => OUTAGE_MAX + Duration::from_secs(60),
             // TCP doubles the pause before it sends lost data again. So the first copy after an outage can take as long again.

@@ -93,8 +93,13 @@ impl Front {
         let allows_other_machines = config.is_insecure || tls.is_some();
         let mut listeners = Vec::new();
         for Port { namespace, address } in config.ports {
-            let (listener, bound) = match listen::bind(&address, "--listen", allows_other_machines, WhenIdle::Silent)
-                .await
+            let (listener, bound) = match listen::bind(
+                &address,
+                "--listen",
+                allows_other_machines,
+                WhenIdle::SendsHeartbeats,
+            )
+            .await
             {
                 Err(daemon::Error::NotLoopback { .. }) => Err(Failure::usage(format!(
                     "other machines can reach {address}; encrypt it with --cert-file and --key-file, or add --insecure"
@@ -105,7 +110,7 @@ impl Front {
         }
         let mut tenants = None;
         if let Some(port) = config.tenants {
-            let (listener, bound) = listen::bind(&port.address, "--tenants", true, WhenIdle::Silent).await?;
+            let (listener, bound) = listen::bind(&port.address, "--tenants", true, WhenIdle::SendsHeartbeats).await?;
             tenants = Some((port, listener, bound));
         }
         let mut metrics = None;

@@ -23,9 +23,8 @@ use tokio::time::{sleep, timeout};
 pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// How long an HTTP/1 connection may be idle, and any connection before its first request.
 const IDLE_MAX: Duration = Duration::from_secs(600);
-/// As seldom as etcd: a ping that falls into a network outage can end the connection of an idle watcher. TCP's probes find vanished
-/// clients sooner, unless a proxy is in between.
-const PING_EVERY: Duration = Duration::from_secs(2 * 3600);
+/// Load balancers often close a connection after a minute of silence, and clients that watch or wait for a lock send nothing.
+const PING_EVERY: Duration = Duration::from_secs(50);
 const STREAMS_MAX: u32 = 8192;
 /// What HTTP/2 may buffer for one stream.
 const SEND_BUFFER_BYTES: usize = 32 << 10;
@@ -83,6 +82,8 @@ pub(crate) async fn talk(socket: impl Socket, service: Arc<Service>, connection:
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
     let mut http2 = builder.http2();
     http2.timer(TokioTimer::new()).keep_alive_interval(PING_EVERY).max_concurrent_streams(STREAMS_MAX);
+    // A ping that falls into a network outage must not end the connection of an idle watcher.
+    http2.keep_alive_timeout(daemon::listen::WhenIdle::SendsHeartbeats.patience());
     // Watchers that end together reset many streams at once, which the library would take for an attack.
     http2
         .max_send_buf_size(SEND_BUFFER_BYTES)
