@@ -28,6 +28,8 @@ pub enum Story {
     Lines,
     /// A client that has reached only one node can reach all servers again.
     Return,
+    /// A distant holder of a lock is cut from the leader, at any moment between two renewals. Only if it is asked for.
+    Detour,
     /// Programs list and change groups of keys, while one server at a time fails or is cut from them.
     Lists,
 }
@@ -92,6 +94,7 @@ impl Stage {
             Story::Crowd => self.crowd(1100 + self.weather.world.below(400)).await?,
             Story::Throng => self.crowd(10_000).await?,
             Story::Lines => Box::pin(self.lines(&judge)).await?,
+            Story::Detour => Box::pin(self.detour()).await?,
             Story::Return => Box::pin(self.return_to_direct_ways()).await?,
         }
         let Weather { world, network, clients, .. } = &self.weather;
@@ -204,6 +207,17 @@ impl Stage {
         let process = self.start("crowd", line, false).await?;
         let faults = [Fault::KillLeader, Fault::IsolateLeader, Fault::CutFromLeader, Fault::LostAnswers];
         locks::hold_many(&process, count, self.weather.cause(self.weather.world.pick(&faults))).await;
+        Some(())
+    }
+
+    async fn detour(&mut self) -> Option<()> {
+        let process = self.start("far", Line { delay: ms(100), bytes_per_second: None }, false).await?;
+        let story = async {
+            self.weather.world.pause(4000, 6000).await;
+            self.weather.cause(Fault::CutFromLeader).await;
+            self.ledger.close();
+        };
+        tokio::join!(story, locks::keep_a_lock(&process));
         Some(())
     }
 

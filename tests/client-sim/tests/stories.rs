@@ -42,6 +42,13 @@ fn ten_thousand_locks_outlast_their_leader() {
     holds(Story::Throng, 0, "locks in crowds");
 }
 
+/// The worst moment is just before a renewal, so this takes many seeds.
+#[test]
+#[ignore = "slow: seconds of CPU time"]
+fn a_distant_holder_finds_a_relay_before_its_lease_ends() {
+    (0..20).for_each(|seed| holds(Story::Detour, seed, "faults"));
+}
+
 #[test]
 fn a_client_returns_to_the_direct_ways_and_loses_no_answer() {
     holds(Story::Return, 9, "seeds");

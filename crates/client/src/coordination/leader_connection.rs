@@ -138,8 +138,8 @@ pub(super) struct LeaderConnection {
     next_member: usize,
     /// The longest silence for now.
     patience: Duration,
-    /// The last viewleader that didn't answer, and a task that waits for a sign of life from it.
-    silent: Option<(String, JoinSet<()>)>,
+    /// The last viewleader that didn't answer, and a task that connects to it again. `None` while a leader answers.
+    silent: Option<(String, JoinSet<Option<Connection>>)>,
     open: OpenRequests,
     renewals: Renewals,
     /// `None` while a leader answers.
@@ -149,7 +149,7 @@ pub(super) struct LeaderConnection {
 }
 
 /// Whether the set's only task has not ended.
-fn is_running(task: &mut JoinSet<()>) -> bool {
+fn is_running<T: 'static>(task: &mut JoinSet<T>) -> bool {
     task.try_join_next();
     !task.is_empty()
 }
@@ -178,8 +178,7 @@ impl LeaderConnection {
     pub(super) async fn run(mut self) {
         let mut hint: Option<String> = None;
         while !self.is_over() {
-            let address = hint.take().unwrap_or_else(|| self.next_address());
-            let connected = connect(&self.leaders, &address, self.patience).await;
+            let (address, connected) = self.connect_next(hint.take()).await;
             let connected_at = Instant::now();
             let served = match connected {
                 Ok(connection) => self.serve(connection).await,
@@ -196,8 +195,8 @@ impl LeaderConnection {
             tracing::debug!(%address, %why, ?leader, "trying another viewleader");
             self.last_failure.send_replace(Some(format!("{address}: {why}")));
             leader.iter().for_each(|leader| self.leaders.ways().is_said_to_run(leader));
-            hint = leader.filter(|leader| *leader != address && !self.is_silent(leader));
-            if hint.is_none() {
+            hint = leader.filter(|leader| *leader != address);
+            if hint.as_ref().is_none_or(|leader| self.is_probed(leader)) {
                 if self.next_member.is_multiple_of(self.leaders.count()) && !is_running(&mut self.search) {
                     // All known servers have failed. Others may know where the viewleaders are now.
                     let leaders = self.leaders.clone();
@@ -209,6 +208,29 @@ impl LeaderConnection {
         }
     }
 
+    /// Connects to the leader that `hint` names, or to the next viewleader.
+    async fn connect_next(&mut self, hint: Option<String>) -> (String, Result<Connection, Disconnected>) {
+        let address = match hint {
+            Some(leader) if self.is_probed(&leader) => return self.connect_beside_probe(leader).await,
+            Some(leader) => leader,
+            None => self.next_address(),
+        };
+        let connected = connect(&self.leaders, &address, self.patience).await;
+        (address, connected)
+    }
+
+    /// The silent viewleader is still said to lead. The probe may reach it through a relay, or another one may name a successor.
+    async fn connect_beside_probe(&mut self, leader: String) -> (String, Result<Connection, Disconnected>) {
+        let other = self.next_address_but(|_, address| address == leader);
+        let probed = async { self.silent.as_mut()?.1.join_next().await?.ok()? };
+        let connected = tokio::select! {
+            biased;
+            Some(connection) = probed => return (leader, Ok(connection)),
+            connected = connect(&self.leaders, &other, self.patience) => connected,
+        };
+        (other, connected)
+    }
+
     fn is_over(&self) -> bool {
         !self.has_callers && self.open.is_empty()
     }
@@ -216,15 +238,19 @@ impl LeaderConnection {
     fn avoid(&mut self, address: String) {
         self.patience = (2 * self.patience).min(PATIENCE_MAX);
         let (leaders, silent, mut probe) = (self.leaders.clone(), address.clone(), JoinSet::new());
-        probe.spawn(async move { drop(connect(&leaders, &silent, AVOID_SILENT).await) });
+        probe.spawn(async move { connect(&leaders, &silent, AVOID_SILENT).await.ok() });
         self.silent = Some((address, probe));
     }
 
     /// The next viewleader, without the silent one if there are others.
     fn next_address(&mut self) -> String {
+        self.next_address_but(LeaderConnection::is_silent)
+    }
+
+    fn next_address_but(&mut self, is_avoided: impl Fn(&mut LeaderConnection, &str) -> bool) -> String {
         let (first, second) = (self.next_member, self.next_member + 1);
         let address = self.leaders.address(first);
-        if self.is_silent(&address) {
+        if is_avoided(self, &address) {
             self.next_member = second + 1;
             return self.leaders.address(second);
         }
@@ -234,6 +260,11 @@ impl LeaderConnection {
 
     fn is_silent(&mut self, address: &str) -> bool {
         self.silent.as_mut().is_some_and(|(silent, probe)| silent == address && is_running(probe))
+    }
+
+    /// Whether a probe of this viewleader runs, or has an outcome that nobody has taken yet.
+    fn is_probed(&self, address: &str) -> bool {
+        self.silent.as_ref().is_some_and(|(silent, probe)| silent == address && !probe.is_empty())
     }
 
     fn accept(&mut self, command: Option<Command>) {
@@ -289,7 +320,8 @@ impl LeaderConnection {
         Ok(())
     }
 
-    fn heard(&self, connection: &mut Connection) {
+    fn heard(&mut self, connection: &mut Connection) {
+        self.silent = None;
         connection.last_message_at = Instant::now();
         self.last_failure.send_if_modified(|failure| failure.take().is_some());
     }

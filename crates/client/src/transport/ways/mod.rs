@@ -51,6 +51,8 @@ pub(crate) struct Ways {
     base: Connector,
     /// Signals only when the way to a server changes.
     table: watch::Sender<Table>,
+    /// The server that was last said to run.
+    named: watch::Sender<String>,
 }
 
 /// A connection, and the relay that it leads through.
@@ -58,7 +60,8 @@ type Opened = (Link, Option<String>);
 
 impl Ways {
     pub(crate) fn new(base: &Connector, given: &[String]) -> Arc<Ways> {
-        Arc::new(Ways { base: base.with_own_names(), table: watch::Sender::new(Table::new(given)) })
+        let table = watch::Sender::new(Table::new(given));
+        Arc::new(Ways { base: base.with_own_names(), table, named: watch::Sender::default() })
     }
 
     pub(crate) fn base(&self) -> &Connector {
@@ -97,6 +100,7 @@ impl Ways {
     /// Another server says that this one runs. So a relay may help now, even if none has before.
     pub(crate) fn is_said_to_run(&self, address: &str) {
         self.note(|table| table.hurry(address));
+        self.named.send_replace(address.to_owned());
     }
 
     /// Changes the table, and tells the connections if a way has changed.
@@ -114,9 +118,13 @@ impl Ways {
         if is_mute && let Some(opened) = self.clone().search(address.clone()).await {
             return Ok(opened);
         }
-        let failure = match self.directly(&address).await {
-            Ok(link) => return Ok((link, None)),
-            Err(failure) => failure,
+        let failure = tokio::select! {
+            biased;
+            direct = self.directly(&address) => match direct {
+                Ok(link) => return Ok((link, None)),
+                Err(failure) => failure,
+            },
+            opened = self.search_once_named(&address) => return Ok(opened),
         };
         // A refusal by a server that has answered before means that it has ended, unless a firewall is new. A failover must
         // neither wait for a search, nor have all clients search at once.
@@ -128,6 +136,17 @@ impl Ways {
             tokio::spawn(self.search(address));
         }
         Err(failure)
+    }
+
+    /// Runs beside a direct attempt. A lease may not outlast that attempt's limit and a search after it.
+    async fn search_once_named(self: &Arc<Ways>, address: &str) -> Opened {
+        let mut named = self.named.subscribe();
+        loop {
+            let is_named = named.changed().await.is_ok() && *named.borrow() == address;
+            if is_named && let Some(opened) = self.clone().search(address.to_owned()).await {
+                return opened;
+            }
+        }
     }
 
     async fn search_or_explain(self: Arc<Ways>, address: String, failure: io::Error) -> io::Result<Opened> {
@@ -169,9 +188,11 @@ impl Ways {
         if relays.is_empty() {
             return None;
         }
+        let mut search = Search { ways: &self, address: &address, is_complete: false };
         let ask = |relay| self.tunnel(relay, &address).map(|opened| opened.ok_or(())).boxed();
         let found = select_ok(relays.into_iter().map(ask)).map_ok(|(opened, _)| opened).await.ok();
-        self.note(|table| table.end_search(&address, Instant::now()));
+        search.is_complete = true;
+        drop(search);
         found.inspect(|opened| self.remember(&address, opened))
     }
 
@@ -211,6 +232,19 @@ impl Ways {
         let mut server = RelayClient::new(self.base.connect_lazy(&endpoint));
         let answer = timeout(TUNNEL_MAX, server.ping(for_cluster(cluster, signed(&sender, v1::RelayPing {})))).await;
         answer.is_ok_and(|answer| answer.is_ok())
+    }
+}
+
+/// Tells the table that a search has ended, also if it was cancelled.
+struct Search<'a> {
+    ways: &'a Ways,
+    address: &'a str,
+    is_complete: bool,
+}
+
+impl Drop for Search<'_> {
+    fn drop(&mut self) {
+        self.ways.note(|table| table.end_search(self.address, Instant::now(), self.is_complete));
     }
 }
 

@@ -183,9 +183,10 @@ impl Table {
         relays
     }
 
-    pub(super) fn end_search(&mut self, address: &str, now: Instant) {
+    /// After a search that was cancelled, the next one is due at once.
+    pub(super) fn end_search(&mut self, address: &str, now: Instant, is_complete: bool) {
         if let Some(search) = &mut self.way(address).search {
-            search.next_at = Some(now + search.backoff.next_pause());
+            search.next_at = Some(if is_complete { now + search.backoff.next_pause() } else { now });
         }
     }
 
@@ -250,7 +251,7 @@ mod tests {
             let relays = table.begin_search("a:1", now);
             if !relays.is_empty() {
                 assert!(table.begin_search("a:1", now).is_empty(), "one search at a time");
-                table.end_search("a:1", now);
+                table.end_search("a:1", now, true);
             }
             asked.extend(relays);
         }
