@@ -1,6 +1,7 @@
 //! Keeps an archive small: merges packs that are no longer new, and drops the blocks that no kept point needs.
 //!
-//! The parts of a merge are deleted only after the merged pack is written. The merged pack names its parts, so no merge is done twice.
+//! A merged pack names its parts, so no merge is done twice. The next pass deletes them. Until then, a program that copies the archive
+//! still finds the objects that it has listed.
 
 use crate::block::{self, Block, Chain, Fact, Point};
 use crate::catalog::Catalog;
@@ -135,7 +136,7 @@ impl<'a> Upkeep<'a> {
         for pack in
             packs.iter().filter(|pack| self.is_whole && self.is_expired(pack) && self.damaged.contains(pack.name()))
         {
-            self.replace(std::slice::from_ref(pack)).await?;
+            self.replace(pack).await?;
         }
         for Group { packs, needed_bytes } in self.groups(packs, keep_ms) {
             // Adding little to a large pack again and again would cost more than it saves.
@@ -143,7 +144,7 @@ impl<'a> Upkeep<'a> {
             let is_worth_merging = packs.len() > 1 && !packs.iter().any(is_large);
             let is_mostly_waste = 2 * needed_bytes < bytes_of(packs[0].entries.iter());
             if is_worth_merging || is_mostly_waste {
-                self.replace(&packs).await?;
+                self.merge(&packs).await?;
             }
         }
         Ok(())
@@ -166,7 +167,7 @@ impl<'a> Upkeep<'a> {
     pub(crate) async fn make_room(&self) -> Result<(), Error> {
         let packs = self.delete_waste().await?;
         for pack in self.shrinkable(packs) {
-            self.replace(&[pack]).await?;
+            self.replace(&pack).await?;
         }
         Ok(())
     }
@@ -213,14 +214,22 @@ impl<'a> Upkeep<'a> {
         groups
     }
 
-    /// Writes the needed blocks of `packs` as one pack, and deletes `packs`. Does nothing if such a block can't be read.
-    async fn replace(&self, packs: &[Arc<Pack>]) -> Result<(), Error> {
+    /// Rewrites a pack with its needed blocks, and deletes it at once.
+    async fn replace(&self, pack: &Arc<Pack>) -> Result<(), Error> {
+        if self.merge(std::slice::from_ref(pack)).await? {
+            self.reader.delete(pack.name()).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the needed blocks of `packs` as one pack. Returns false, and writes nothing, if such a block can't be read.
+    async fn merge(&self, packs: &[Arc<Pack>]) -> Result<bool, Error> {
         let mut blocks = Vec::new();
         for pack in packs {
-            let Some(mut read) = self.reader.blocks_of(pack).await? else { return Ok(()) };
+            let Some(mut read) = self.reader.blocks_of(pack).await? else { return Ok(false) };
             read.retain(|block| self.needs(pack, block.chain, &block.fact));
             if read.len() < pack.entries.iter().filter(|entry| self.needs(pack, entry.chain, &entry.fact)).count() {
-                return Ok(());
+                return Ok(false);
             }
             blocks.extend(read);
         }
@@ -229,10 +238,7 @@ impl<'a> Upkeep<'a> {
         let label = self.label_of(packs);
         let merged = target.encode(&label, joined(blocks, target.block_bytes()));
         self.reader.write(&name, &merged).await?;
-        for pack in packs {
-            self.reader.delete(pack.name()).await?;
-        }
-        Ok(())
+        Ok(true)
     }
 
     fn label_of(&self, packs: &[Arc<Pack>]) -> Label {

@@ -225,3 +225,26 @@ async fn damage_is_healed_while_the_archiver_runs() {
         assert_eq!(count_newest_keys(&memory).await.unwrap(), 1, "place {place}");
     }
 }
+
+/// As rsync does it: it lists the objects, and later skips those that have vanished. Some copy overlaps each merge.
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_takes_less_than_a_minute_has_all_keys() {
+    let (memory, store) = (Arc::new(Memory::default()), cold_store().await);
+    let copy_again_and_again = async {
+        let mut vanished = 0;
+        store.put("warm".into(), "first".into(), Condition::None).await.unwrap();
+        sleep(Duration::from_secs(10)).await;
+        for turn in 0..20 {
+            store.put("warm".into(), vec![turn].into(), Condition::None).await.unwrap();
+            let (listed, copy) = (memory.list().await.unwrap(), Arc::new(Memory::default()));
+            sleep(Duration::from_secs(55)).await;
+            for name in listed.keys() {
+                vanished += usize::from(memory.get(name).is_none());
+                copy.set(name, memory.get(name));
+            }
+            assert_eq!(count_newest_keys(&copy).await.unwrap(), 2, "turn {turn}");
+        }
+        assert!(vanished > 0, "nothing was merged");
+    };
+    archiver(&store, memory.target(None)).follow(copy_again_and_again).await.unwrap();
+}
