@@ -24,8 +24,10 @@ suites=("$@")
 
 run() { printf '\n== %s\n' "$*"; "$@"; }
 
-# Cargo compiles all dependencies again for another choice of packages. So the suites share these two builds.
+# Cargo compiles all dependencies again for another choice of packages. So the suites share these three builds.
 build_release() { run cargo build --release --locked -p dhtctl -p viewleader -p storaged; }
+# tester PROGRAM ARGUMENT…: a simulator, the model checker or the chaos harness.
+tester() { run cargo build-testers --release --bin "$1"; run "target/release/$1" "${@:2}"; }
 # tests FILTERSET ARGUMENT…: quick and slow tests of the gate's build.
 tests() { run tests/nextest.sh --run-ignored all --filterset "$@"; }
 
@@ -37,18 +39,18 @@ for suite in "${suites[@]}"; do
         slow) # the slow tests of the gate
             run tests/nextest.sh --run-ignored only ;;
         sim) # 20,000 seeds of the simulator, and a crash at every kind of output
-            run cargo run --release -p sim -- --seeds 0..20000
-            run cargo run --release -p sim -- matrix ;;
+            tester sim --seeds 0..20000
+            tester sim matrix ;;
         availability) # 1,000 seeds of the simulator's runs with many nodes, with judges of waiting times and of the status
-            run cargo run --release -p sim -- --scenario availability --seeds 0..1000 ;;
+            tester sim --scenario availability --seeds 0..1000 ;;
         service-sim) # the backup, restore and the etcd fronts on simulated time, with 800 and 500 seeds
-            run cargo run --release -p service-sim -- backup --seeds 0..800
-            run cargo run --release -p service-sim -- fronts --seeds 0..500 ;;
+            tester service-sim backup --seeds 0..800
+            tester service-sim fronts --seeds 0..500 ;;
         clients) # the client library on a simulated network, with 300 seeds, and with 10,000 locks
-            run cargo run --release -p client-sim -- --seeds 0..300
-            run cargo run --release -p client-sim -- --story throng --seeds 0..4 ;;
+            tester client-sim --seeds 0..300
+            tester client-sim --story throng --seeds 0..4 ;;
         model) # all states of the small and the large worlds
-            run cargo run --release -p model -- --large ;;
+            tester model --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network, with 10 more seeds than the gate
             SIMULATED_SEEDS=2..12 tests 'package(viewleader) & test(simulated_network::faults)' ;;
         check) # our checker compared with another implementation
@@ -94,13 +96,13 @@ for suite in "${suites[@]}"; do
             run tests/upgrade/groups.py "$LAST_RELEASE_WITHOUT_GROUPS"
             run tests/upgrade/early.py "$LAST_RELEASE" ;;
         power) # 150 power cuts under load, with both engines
-            run cargo run --release -p chaos -- run --rapid --rounds 50 --faults power-one,power-majority,power-all \
+            tester chaos run --rapid --rounds 50 --faults power-one,power-majority,power-all \
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;
         chaos) # real processes, ten minutes of faults
-            run cargo run --release -p chaos -- run --minutes 10 ;;
+            tester chaos run --minutes 10 ;;
         zones) # real processes in three zones, which die while groups merge and split; needs root
             # Two cores can't run 15 servers with the usual load, or with proxies: those would delay all messages by half a second.
-            run cargo run --release -p chaos -- run --minutes 5 --netns --nodes 12 --zones 3 --partitions 32 --clients 1 \
+            tester chaos run --minutes 5 --netns --nodes 12 --zones 3 --partitions 32 --clients 1 \
                 --workloads registers,sets,bank,locks,watches,bulk --faults zones,kill,members ;;
         planner) # 2,000 random histories of joins, drains, deaths and weights, and the time of a plan for 300 nodes
             PROPTEST_CASES=2000 tests 'package(viewcore) & test(layout::)'

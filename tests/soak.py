@@ -37,10 +37,11 @@ class Kind:
     needs_root: bool = False
 
     def command(self, profile: str) -> str:
-        return f"cargo run --quiet --profile {profile} -p {self.package} -- {self.line}" if self.package else self.line
+        folder = "debug" if profile == "dev" else profile
+        return f"target/{folder}/{self.package} {self.line}" if self.package else self.line
 
     def build_command(self, profile: str) -> str:
-        return f"cargo build --profile {profile} -p {self.package}" if self.package else self.build
+        return f"cargo build-testers --profile {profile} --bin {self.package}" if self.package else self.build
 
 
 # Unlike --release, this keeps openraft's assertions. Nearly all the time goes to generic code of other crates.

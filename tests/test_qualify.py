@@ -32,7 +32,7 @@ class Inputs(unittest.TestCase):
 
     def test_a_suite_depends_on_its_own_commands(self):
         script = (TOP / SCRIPT).read_text()
-        changed = script.replace("-p model --", "-p model -- --threads 1")
+        changed = script.replace("tester model", "tester model --threads 1")
         self.assertNotEqual(commands_of("model", script), commands_of("model", changed))
         self.assertEqual(commands_of("sim", script), commands_of("sim", changed))
 
