@@ -1,8 +1,9 @@
 //! Keeps an open session going: sends heartbeats and reports, and notices when the viewleader falls silent.
 
 use super::Session;
-use super::stream::{SessionEnd, next_message, send};
+use super::stream::{SessionEnd, next_message, send, spare_room};
 use crate::control::silence::Silence;
+use crate::messaging::reports::Reports;
 use crate::store::disk_space::Room;
 use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,6 +22,19 @@ use wire::v1::node_message::Message as Up;
 const PATIENT_FOR: Duration = Duration::from_secs(10);
 /// How often the viewleader is asked which grants of locks have ended, at most.
 const ENDED_GRANTS_EVERY: Duration = Duration::from_secs(2);
+
+/// Resolves when a report should not wait for the next regular heartbeat. Never, if the queue has no spare room now.
+async fn early_heartbeat(reports: &Reports, up: &mpsc::Sender<v1::NodeMessage>) {
+    match spare_room(up) {
+        0 => std::future::pending().await,
+        _ => reports.hurry.notified().await,
+    }
+}
+
+/// Those that don't fit into the queue now go with the next heartbeat.
+fn send_incidents(reports: &Reports, up: &mpsc::Sender<v1::NodeMessage>) -> Result<(), SessionEnd> {
+    reports.incidents.take(spare_room(up)).into_iter().try_for_each(|message| send(up, message))
+}
 
 impl Session {
     /// Sends heartbeats and reports, and handles the viewleader's messages, until the session ends.
@@ -49,7 +63,7 @@ impl Session {
                     continue;
                 }
                 _ = heartbeats.tick() => {}
-                () = reports.hurry.notified() => {}
+                () = early_heartbeat(&reports, up) => {}
             }
             let is_patient = self.last_silence.is_some_and(|at| at.elapsed() < PATIENT_FOR);
             let silent_for = silence.length(Instant::now());
@@ -58,10 +72,7 @@ impl Session {
                 self.viewleaders.note_silent(address);
                 return Err(SessionEnd::Broken("the viewleader is silent".to_owned()));
             }
-            // Reports that don't fit into the queue now go with the next heartbeat.
-            for message in self.reports.incidents.take(up.capacity().saturating_sub(1)) {
-                send(up, message)?;
-            }
+            send_incidents(&reports, up)?;
             let mut heartbeat = self.heartbeat(round_trip_us);
             self.clocks.add_to(&mut heartbeat);
             let unanswered = asked.get_or_insert_with(Instant::now).elapsed().min(silent_for);
@@ -118,6 +129,39 @@ impl Session {
             unreachable_peers: nodes_to_wire(&*self.reports.unreachable_peers.borrow()),
             stuck_followers: nodes_to_wire(&self.reports.serving.stuck_followers(Instant::now())),
             ..Default::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::stream::QUEUE_LENGTH;
+    use super::*;
+    use futures::FutureExt;
+    use types::{PartitionId, Term};
+
+    /// Guards against a node whose partitions are all damaged, and that loses each session before it hears an answer.
+    #[test]
+    fn no_burst_of_reports_fills_the_queue_before_the_viewleader_counts_as_silent() {
+        let regular_heartbeats = PATIENT_SESSION_SILENCE_MAX.div_duration_f64(HEARTBEAT_EVERY).ceil() as u32;
+        for burst in [1, 2, 100, 255, 256, 257, 4096] {
+            let (reports, (up, mut unread)) = (Reports::new(), mpsc::channel(QUEUE_LENGTH));
+            let beat =
+                || send_incidents(&reports, &up).is_ok() && send(&up, Up::Heartbeat(v1::Heartbeat::default())).is_ok();
+            for partition in 1..=4096 {
+                reports.incidents.damaged(PartitionId(partition), Term(1));
+                if partition % burst == 0 && early_heartbeat(&reports, &up).now_or_never().is_some() {
+                    assert!(beat(), "at partition {partition}, in bursts of {burst}");
+                }
+            }
+            assert!((0..regular_heartbeats).all(|_| beat()), "after bursts of {burst}");
+            let mut heard = 0;
+            for _ in 0..20 {
+                let messages = std::iter::from_fn(|| unread.try_recv().ok()?.message);
+                heard += messages.filter(|message| matches!(message, Up::Damaged(_))).count();
+                assert!(beat());
+            }
+            assert_eq!(heard, 4096);
         }
     }
 }

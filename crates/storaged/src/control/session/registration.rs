@@ -1,6 +1,6 @@
 //! Opens a session: connects to a viewleader, registers this start of the node, and acts on the answer.
 
-use super::stream::{Patience, SessionEnd, next_message, send};
+use super::stream::{Patience, QUEUE_LENGTH, SessionEnd, next_message, send};
 use super::{NodeDescription, Session};
 use crate::basics::identity::Identity;
 use crate::control::ViewleaderEvent;
@@ -21,8 +21,6 @@ use wire::{Connector, connection, v1};
 
 /// The pause after the viewleader has said that this node is sick.
 const KEPT_OUT_PAUSE: Duration = Duration::from_millis(300);
-/// How many messages to the viewleader may be queued.
-const QUEUE_LENGTH: usize = 256;
 
 impl Session {
     /// Returns both directions of the session once the viewleader has accepted the node.

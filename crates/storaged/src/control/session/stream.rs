@@ -7,6 +7,11 @@ use wire::v1::leader_message::Message as Down;
 use wire::v1::node_message::Message as Up;
 use wire::{connection, v1};
 
+/// How many messages to the viewleader may be queued.
+pub(super) const QUEUE_LENGTH: usize = 256 + RESERVED;
+/// The places in the queue that are left to the regular heartbeats. A silent viewleader is left before they are all taken.
+const RESERVED: usize = 32;
+
 /// How long the steps of opening a session may take before the next address is tried.
 #[derive(Clone, Copy)]
 pub(super) struct Patience {
@@ -34,6 +39,12 @@ impl From<String> for SessionEnd {
     fn from(why: String) -> SessionEnd {
         SessionEnd::Broken(why)
     }
+}
+
+/// How many reports and early heartbeats fit into the queue now. A burst of them must not end the session, because the answers would
+/// be lost, and the same burst would follow.
+pub(super) fn spare_room(up: &mpsc::Sender<v1::NodeMessage>) -> usize {
+    up.capacity().saturating_sub(RESERVED)
 }
 
 /// Queues a message without waiting. A full queue ends the session.
