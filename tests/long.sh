@@ -27,7 +27,7 @@ run() { printf '\n== %s\n' "$*"; "$@"; }
 # Cargo compiles all dependencies again for another choice of packages. So the suites share these three builds.
 build_release() { run cargo build --release --locked -p dhtctl -p viewleader -p storaged; }
 # tester PROGRAM ARGUMENT…: a simulator, the model checker or the chaos harness.
-tester() { run cargo build-testers --release --bin "$1"; run "target/release/$1" "${@:2}"; }
+tester() { run cargo build-testers --release; run "target/release/$1" "${@:2}"; }
 # tests FILTERSET ARGUMENT…: quick and slow tests of the gate's build.
 tests() { run tests/nextest.sh --run-ignored all --filterset "$@"; }
 

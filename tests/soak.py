@@ -41,7 +41,7 @@ class Kind:
         return f"target/{folder}/{self.package} {self.line}" if self.package else self.line
 
     def build_command(self, profile: str) -> str:
-        return f"cargo build-testers --profile {profile} --bin {self.package}" if self.package else self.build
+        return f"cargo build-testers --profile {profile}" if self.package else self.build
 
 
 # Unlike --release, this keeps openraft's assertions. Nearly all the time goes to generic code of other crates.
