@@ -106,6 +106,17 @@ impl Catalog {
         packs
     }
 
+    /// The pack itself, or the one that it was merged into. The parts of a merge stay for a while.
+    pub(crate) fn after_merges<'a>(&'a self, mut pack: &'a Pack) -> &'a Pack {
+        // Bounded, because the labels come from outside.
+        for _ in 0..self.packs.len() {
+            let replaces_it = |other: &&Arc<Pack>| other.label.replaces.iter().any(|part| part == pack.name());
+            let Some(merged) = self.packs.values().find(replaces_it) else { break };
+            pack = merged;
+        }
+        pack
+    }
+
     /// The stamps and names of the kept packs that no other follows. There are several if sessions have not seen each other.
     pub(crate) fn heads(&self) -> Vec<(u64, String)> {
         let links = self.packs.values().flat_map(|pack| &pack.label.follows);

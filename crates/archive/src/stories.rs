@@ -63,9 +63,13 @@ impl Archive {
     }
 
     fn add_pack(&mut self, name: String, points: &[&Point], follows: Vec<Link>) {
+        self.add_replacement(name, points, follows, Vec::new());
+    }
+
+    fn add_replacement(&mut self, name: String, points: &[&Point], follows: Vec<Link>, replaces: Vec<String>) {
         let origin = Origin { archive: 1, cluster: ClusterId(1), partitions: PartitionCount::new(1).unwrap() };
         let span = (points[0].stamp, points[points.len() - 1].stamp);
-        let label = Label { origin, span, horizon: 0, follows, retention: None, replaces: Vec::new() };
+        let label = Label { origin, span, horizon: 0, follows, retention: None, replaces };
         let blocks = points.iter().map(|point| Block::of_points(point.chain, std::slice::from_ref(point))).collect();
         self.0.insert(name, Ok(pack::encode(&label, blocks, None, [0; 16])));
     }
@@ -165,6 +169,21 @@ async fn merged_timelines_keep_their_order() {
     archive.add_session(Some(&ahead), &[of_history(3, point(1, 10_040, 120, 280))]);
     assert_eq!(archive.order_of_chains().await, [1, 2, 3]);
     assert_eq!(archive.choose(Some(10_045)).await, Ok(10_040));
+}
+
+/// The later history has seen a part of a merge, and has missed the packs whose stamps a wrong clock has raised. Any of the parts may
+/// still exist.
+#[tokio::test]
+async fn the_parts_of_a_merge_dont_change_the_order_of_timelines() {
+    let first = [point(1, 10_000, 100, 0), point(2, 10_010, 110, 0), point(3, 10_020, 120, 300)];
+    let parts = Vec::from_iter(first[..2].iter().map(|point| link_to(point).1));
+    for deleted in [&parts[..0], &parts[..1], &parts[1..], &parts[..]] {
+        let mut archive = Archive::of(&first);
+        archive.add_replacement(pack::name_after(&parts[1], 0), &[&first[0], &first[1]], Vec::new(), parts.clone());
+        archive.add_session(first.get(1), &[of_history(2, point(1, 10_040, 115, 0))]);
+        archive.0.retain(|name, _| !deleted.contains(name));
+        assert_eq!(archive.order_of_chains().await, [1, 2], "without {deleted:?}");
+    }
 }
 
 /// The clock is set back by 90 s. No archiver runs for 40 s, and meanwhile the clock is corrected by only 50 s. The rest is corrected later.

@@ -9,7 +9,6 @@ use crate::history::History;
 use crate::moment::Moment;
 use crate::pack::{self, Pack};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 /// The points of one cluster, oldest first. A clone begins a new timeline, and so does a cluster that is put back from a cold copy.
 pub(crate) type Timeline = Vec<Point>;
@@ -44,8 +43,9 @@ pub(crate) fn timelines(points: Vec<Point>, history: &History) -> Vec<Timeline> 
 /// Whether all of the chain of `earlier` was in the archive when the chain of `later` began. The two are of different timelines.
 pub(super) fn is_certainly_before(earlier: &Point, later: &Point, catalog: &Catalog, history: &History) -> bool {
     let packs = catalog.in_order();
-    let first_pack =
-        |chain| -> Option<&Arc<Pack>> { packs.iter().find(|it| it.entries.iter().any(|it| it.chain == chain)) };
+    let first_pack = |chain| -> Option<&Pack> {
+        packs.iter().find(|it| it.entries.iter().any(|it| it.chain == chain)).map(|it| catalog.after_merges(it))
+    };
     let (Some(earlier_pack), Some(later_pack)) = (first_pack(earlier.chain), first_pack(later.chain)) else {
         return false;
     };
@@ -56,14 +56,15 @@ pub(super) fn is_certainly_before(earlier: &Point, later: &Point, catalog: &Cata
 /// Whether the labels lead from `pack` back to `ancestor`. If a pack between the two is lost, its stamp has to do. That is less certain,
 /// because a wall clock that was ahead raises stamps. If the ancestor is merged, only its parts from `stamp_min` on count.
 fn descends_from(pack: &Pack, ancestor: &Pack, stamp_min: u64, catalog: &Catalog) -> bool {
-    let mut links = pack.label.follows.clone();
+    let ancestor = catalog.after_merges(ancestor);
+    let mut links = catalog.after_merges(pack).label.follows.clone();
     let mut visited = BTreeSet::new();
     while let Some((stamp, name)) = links.pop() {
         if stamp < stamp_min.max(ancestor.label.span.0) {
             continue;
         }
         let merged = || catalog.packs.values().find(|it| pack::is_merged(it.name()) && it.label.covers(stamp));
-        match catalog.packs.get(&name).or_else(merged) {
+        match catalog.packs.get(&name).or_else(merged).map(|it| catalog.after_merges(it)) {
             Some(before) if before.name() != ancestor.name() => {
                 if visited.insert(before.name()) {
                     links.extend_from_slice(&before.label.follows);
@@ -144,6 +145,7 @@ mod tests {
     use super::*;
     use crate::block::Block;
     use crate::pack::{Label, Origin, Seal, TRAILER_BYTES};
+    use std::sync::Arc;
     use types::{ClusterId, PartitionCount};
 
     /// Adds a pack with one point, and returns that point. `follows` are the stamps of earlier packs.
