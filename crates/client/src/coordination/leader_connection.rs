@@ -149,7 +149,7 @@ pub(super) struct LeaderConnection {
 }
 
 /// Whether the set's only task has not ended.
-fn is_running<T: 'static>(task: &mut JoinSet<T>) -> bool {
+fn is_running(task: &mut JoinSet<()>) -> bool {
     task.try_join_next();
     !task.is_empty()
 }
@@ -210,24 +210,27 @@ impl LeaderConnection {
 
     /// Connects to the leader that `hint` names, or to the next viewleader.
     async fn connect_next(&mut self, hint: Option<String>) -> (String, Result<Connection, Disconnected>) {
-        let address = match hint {
-            Some(leader) if self.is_probed(&leader) => return self.connect_beside_probe(leader).await,
-            Some(leader) => leader,
-            None => self.next_address(),
-        };
+        let address = hint.unwrap_or_else(|| self.next_address());
+        if self.is_probed(&address) {
+            return self.connect_beside_probe(address).await;
+        }
         let connected = connect(&self.leaders, &address, self.patience).await;
         (address, connected)
     }
 
-    /// The silent viewleader is still said to lead. The probe may reach it through a relay, or another one may name a successor.
-    async fn connect_beside_probe(&mut self, leader: String) -> (String, Result<Connection, Disconnected>) {
-        let other = self.next_address_but(|_, address| address == leader);
+    /// Takes what comes first: the probe's connection, perhaps through a relay, or another viewleader, which may name a successor.
+    async fn connect_beside_probe(&mut self, silent: String) -> (String, Result<Connection, Disconnected>) {
+        if self.leaders.address(self.next_member) == silent {
+            self.next_member += 1;
+        }
+        let other = self.leaders.address(self.next_member);
         let probed = async { self.silent.as_mut()?.1.join_next().await?.ok()? };
         let connected = tokio::select! {
             biased;
-            Some(connection) = probed => return (leader, Ok(connection)),
+            Some(connection) = probed => return (silent, Ok(connection)),
             connected = connect(&self.leaders, &other, self.patience) => connected,
         };
+        self.next_member += 1;
         (other, connected)
     }
 
@@ -242,24 +245,9 @@ impl LeaderConnection {
         self.silent = Some((address, probe));
     }
 
-    /// The next viewleader, without the silent one if there are others.
     fn next_address(&mut self) -> String {
-        self.next_address_but(LeaderConnection::is_silent)
-    }
-
-    fn next_address_but(&mut self, is_avoided: impl Fn(&mut LeaderConnection, &str) -> bool) -> String {
-        let (first, second) = (self.next_member, self.next_member + 1);
-        let address = self.leaders.address(first);
-        if is_avoided(self, &address) {
-            self.next_member = second + 1;
-            return self.leaders.address(second);
-        }
-        self.next_member = second;
-        address
-    }
-
-    fn is_silent(&mut self, address: &str) -> bool {
-        self.silent.as_mut().is_some_and(|(silent, probe)| silent == address && is_running(probe))
+        self.next_member += 1;
+        self.leaders.address(self.next_member - 1)
     }
 
     /// Whether a probe of this viewleader runs, or has an outcome that nobody has taken yet.

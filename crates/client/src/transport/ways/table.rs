@@ -174,7 +174,11 @@ impl Table {
             let first = self.searches * ASKED_MAX;
             (first..first + kind.len().min(ASKED_MAX)).map(|index| kind[index % kind.len()].clone()).collect()
         };
-        let relays = [in_turn(kinds.0), in_turn(kinds.1)].concat();
+        let mut relays = [in_turn(kinds.0), in_turn(kinds.1)].concat();
+        // An only entrance may be a load balancer, and one of the nodes behind it may be cut off.
+        if let [only] = &relays[..] {
+            relays.push(only.clone());
+        }
         let search = self.way(address).search.get_or_insert(Search { next_at: Some(now), backoff: SEARCH_BACKOFF });
         if relays.is_empty() || search.next_at.take_if(|at| *at <= now).is_none() {
             return Vec::new();
@@ -252,9 +256,9 @@ mod tests {
             if !relays.is_empty() {
                 assert!(table.begin_search("a:1", now).is_empty(), "one search at a time");
                 table.end_search("a:1", now, true);
+                asked.push(relays);
             }
-            asked.extend(relays);
         }
-        assert_eq!(asked, ["door:1"; 10]);
+        assert_eq!(asked, [["door:1"; 2]; 10]);
     }
 }
