@@ -56,8 +56,8 @@ pub(crate) struct SnapshotSender {
     unanswered: VecDeque<Chunk>,
     /// Chunks before this one have arrived, according to the last answer.
     arrived: u64,
-    /// Everything from this chunk on was sent again, and no later chunk has arrived since.
-    resent_from: Option<u64>,
+    /// The missing chunks before this one were sent again. Until it arrives, an answer without news may be that to a duplicate.
+    resent_before: Option<u64>,
     timer: ResendTimer,
     /// A chunk was repeated since the last answer.
     has_repeated: bool,
@@ -127,7 +127,7 @@ impl SnapshotSender {
             next_number: 0,
             unanswered: VecDeque::new(),
             arrived: 0,
-            resent_from: None,
+            resent_before: None,
             timer: ResendTimer::new(local.settings.resend_ticks),
             has_repeated: false,
             asked: 0,
@@ -329,18 +329,19 @@ impl SnapshotSender {
     /// Numbers a repetition.
     fn count_repetition(&mut self) {
         self.has_repeated = true;
-        self.resent_from = None;
+        self.resent_before = None;
         self.asked += 1;
         if self.oldest_when_asked < self.oldest() {
             (self.oldest_when_asked, self.first_asked) = (self.oldest(), self.asked);
         }
     }
 
-    /// Sends all chunks again that have not arrived, unless that was just done.
+    /// Sends all chunks again that have not arrived, unless that was just done. Otherwise each duplicate would cause more of them.
     fn resend_missing(&mut self, local: &mut LocalReplica) {
-        if self.resent_from.replace(self.arrived) == Some(self.arrived) {
+        if self.resent_before.is_some_and(|before| self.arrived <= before) {
             return;
         }
+        self.resent_before = Some(self.next_number);
         for chunk in self.unanswered.iter().filter(|chunk| chunk.number >= self.arrived) {
             let chunk = Chunk { asked: self.asked, ..chunk.clone() };
             local.outbox.send(self.to, self.term, Body::Chunk(Box::new(chunk)));

@@ -74,6 +74,7 @@ scripts![
     scenario_16_returning_learner,
     settled_retries,
     slow_lines,
+    snapshot_duplicates,
     snapshot_follows_writes,
     snapshot_for_a_majority,
     snapshot_late_answers,
