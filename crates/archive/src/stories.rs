@@ -194,6 +194,20 @@ async fn an_outage_does_not_pass_for_a_corrected_clock() {
     assert_names(archive.choose(Some(10_183)).await, &[10_180, 10_182]);
 }
 
+/// Either the clock was 10 s ahead for the second point. Or no archiver ran for a while, and then it was behind for the third.
+#[tokio::test]
+async fn a_choice_that_may_rest_on_a_wrong_clock_names_its_rival() {
+    let points =
+        [point(1, 10_100, 100, 0), point(2, 10_111, 101, 0), point(3, 10_102, 102, 10), point(4, 10_300, 200, 10)];
+    let reader = Archive::of(&points).reader().await;
+    let chosen = reader.choose(Some(10_103_000)).await.unwrap();
+    assert_eq!(chosen.point.time_ms, 10_102_000);
+    assert!(matches!(&chosen.warnings[..], [only] if only.contains(&time_text(10_100_000))), "{:?}", chosen.warnings);
+    for beyond_doubt_ms in [10_102_000, 10_301_000] {
+        assert_eq!(reader.choose(Some(beyond_doubt_ms)).await.unwrap().warnings, [""; 0]);
+    }
+}
+
 /// Two sessions don't see each other's points, and a clock that was ahead has raised the stamps of one. Their points alternate.
 #[tokio::test]
 async fn a_late_listing_does_not_pass_for_a_clock_that_fell_behind() {

@@ -58,12 +58,13 @@ impl Reader {
     /// # Errors
     /// [`Error::Usage`] if there is no such point, or if the operator must choose. [`Error::Incomplete`], or the target can't be read.
     pub async fn choose(&self, wanted_ms: Option<u64>) -> Result<Chosen, Error> {
-        let Choice { time_ms, misdated_ms } = match wanted_ms {
+        let (Choice { time_ms, misdated_ms }, rival_ms) = match wanted_ms {
             Some(wanted_ms) => self.last_up_to(wanted_ms).await?,
-            None => Choice { time_ms: self.newest().await?, misdated_ms: Vec::new() },
+            None => (Choice { time_ms: self.newest().await?, misdated_ms: Vec::new() }, None),
         };
         let point = self.point(time_ms).await?;
-        let mut warnings = Vec::from_iter(misdated_ms.into_iter().map(misdated_warning));
+        let mut warnings =
+            Vec::from_iter(misdated_ms.into_iter().map(misdated_warning).chain(rival_ms.map(rival_warning)));
         // P45 (a restore can be finished): the exact time of a point always means that point.
         let is_exact = wanted_ms == Some(time_ms);
         for overlap in self.overlaps().await? {
@@ -84,8 +85,8 @@ impl Reader {
         Ok(Chosen { point, warnings })
     }
 
-    /// Steps 1 and 2.
-    async fn last_up_to(&self, wanted_ms: u64) -> Result<Choice, Error> {
+    /// Steps 1 and 2. Also returns the date of the choice's [rival](rival_of).
+    async fn last_up_to(&self, wanted_ms: u64) -> Result<(Choice, Option<u64>), Error> {
         let as_stamped = self.moments();
         let pass_ends = ends_of(&dates::passes(&as_stamped, wanted_ms));
         // Stamps that are out of order can feign a second pass, and can hide one.
@@ -112,7 +113,8 @@ impl Reader {
             dates::refuse_if_clock_may_be_behind(&as_stamped, wanted_ms, choice.time_ms, have_same_keys)
                 .map_err(Error::Usage)?;
         }
-        Ok(choice)
+        let rival_ms = rival_of(&choice, &in_true_order, wanted_ms);
+        Ok((choice, rival_ms))
     }
 
     /// Whether there is a second pass once the matching points are ordered by their positions. The points of two sessions that have not
@@ -184,6 +186,22 @@ fn drop_repeated_passes(moments: &mut Vec<Moment>, wanted_ms: u64, timelines: &[
             moments.retain(|moment| !pass.contains(moment));
         }
     }
+}
+
+/// The last point of an earlier pass, if nothing shows that its date is wrong. The later pass has won, because the clock seems to have
+/// been ahead between the two. But a clock that is behind by the length of an outage leaves the same traces.
+fn rival_of(choice: &Choice, moments: &[Moment], wanted_ms: u64) -> Option<u64> {
+    let passes = dates::passes(moments, wanted_ms);
+    let chosen = passes.iter().position(|pass| pass.iter().any(|moment| moment.time_ms == choice.time_ms))?;
+    let earlier_ms = ends_of(&passes[..chosen]).into_iter().map(|end| end.time_ms);
+    earlier_ms.filter(|time_ms| !choice.misdated_ms.contains(time_ms)).max().filter(|_| choice.time_ms != wanted_ms)
+}
+
+fn rival_warning(time_ms: u64) -> String {
+    let point = time_text(time_ms);
+    format!(
+        "a clock was set back, so the point {point}, which was made earlier, matches too; if you mean that one, give it to --at"
+    )
 }
 
 fn misdated_warning(time_ms: u64) -> String {
