@@ -23,6 +23,7 @@ PASSED, NOT_RUN = "passed", "not run"
 # Lines of a log that say how much was tried.
 FIGURES = [
     r"^\d+ seeds(?:, \d+ simulated hours|(?= in ))",
+    r"(?<= )\d+ seeds$",
     r"^\d+ worlds to their end and \d+ in part, \d+ states",
     r"^\d+ steps of random walks",
     r"^\d+ of \d+ bugs caught",
@@ -46,7 +47,7 @@ TESTS = re.compile(r"^(?:test result: ok\. | +Summary .* run: |=* ?)(\d+) passed
 HEADER = """# Qualification
 
 `tests/qualify.py` writes this page. It runs [each kind of test](testing.md) at length. A result counts until one of the files
-that [its suite depends on](../tests/suite_inputs.py) changes.
+that [its suite depends on](../../tests/suite_inputs.py) changes.
 
 {verdict}
 
