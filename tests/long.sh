@@ -96,13 +96,13 @@ for suite in "${suites[@]}"; do
             run tests/upgrade/groups.py "$LAST_RELEASE_WITHOUT_GROUPS"
             run tests/upgrade/early.py "$LAST_RELEASE" ;;
         power) # 150 power cuts under load, with both engines
-            tester chaos run --rapid --rounds 50 --faults power-one,power-majority,power-all \
+            tester dht-chaos run --rapid --rounds 50 --faults power-one,power-majority,power-all \
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;
         chaos) # real processes, ten minutes of faults
-            tester chaos run --minutes 10 ;;
+            tester dht-chaos run --minutes 10 ;;
         zones) # real processes in three zones, which die while groups merge and split; needs root
             # Two cores can't run 15 servers with the usual load, or with proxies: those would delay all messages by half a second.
-            tester chaos run --minutes 5 --netns --nodes 12 --zones 3 --partitions 32 --clients 1 \
+            tester dht-chaos run --minutes 5 --netns --nodes 12 --zones 3 --partitions 32 --clients 1 \
                 --workloads registers,sets,bank,locks,watches,bulk --faults zones,kill,members ;;
         planner) # 2,000 random histories of joins, drains, deaths and weights, and the time of a plan for 300 nodes
             PROPTEST_CASES=2000 tests 'package(viewcore) & test(layout::)'

@@ -31,17 +31,17 @@ class Kind:
     """A program of this workspace, or a command. In `line`, the names in braces are filled in for each turn."""
 
     line: str
-    package: str = ""
+    program: str = ""
     # Builds what the command needs, so that compiling takes nothing from its turn.
     build: str = ""
     needs_root: bool = False
 
     def command(self, profile: str) -> str:
         folder = "debug" if profile == "dev" else profile
-        return f"target/{folder}/{self.package} {self.line}" if self.package else self.line
+        return f"target/{folder}/{self.program} {self.line}" if self.program else self.line
 
     def build_command(self, profile: str) -> str:
-        return f"cargo build-testers --profile {profile}" if self.package else self.build
+        return f"cargo build-testers --profile {profile}" if self.program else self.build
 
 
 # Unlike --release, this keeps openraft's assertions. Nearly all the time goes to generic code of other crates.
@@ -54,11 +54,11 @@ KINDS = {
     "clients": Kind("--seeds {seeds} --minutes {minutes}", "client-sim"),
     "model": Kind("--walk {seed} --search-seconds {seconds}", "model"),
     "viewleaders": Kind(f"env SIMULATED_SEEDS={{few_seeds}} {VIEWLEADERS} simulated_network::faults -- --ignored", build=f"{VIEWLEADERS} --no-run"),
-    "chaos": Kind(CHAOS, "chaos"),
-    "power": Kind(f"{CHAOS} --rapid --faults power-one,power-majority,power-all --nodes 3 --workloads bulk,sets", "chaos"),
+    "chaos": Kind(CHAOS, "dht-chaos"),
+    "power": Kind(f"{CHAOS} --rapid --faults power-one,power-majority,power-all --nodes 3 --workloads bulk,sets", "dht-chaos"),
     "zones": Kind(
         f"{CHAOS} --netns --nodes 12 --zones 3 --clients 1 --workloads registers,sets,bank,locks,watches,bulk --faults zones,kill,members",
-        "chaos",
+        "dht-chaos",
         needs_root=True,
     ),
     # It draws its own seeds, and its log names the file with an input that fails.
