@@ -91,8 +91,7 @@ def unique_index(start, db):
     addresses = [f"{number % 4}@example.org" for number in accumulate(range(150))]
     users = [start("unique_index.py", f"user{user}", *addresses[user:]) for user in range(3)]
     until(lambda: db.count("users/"))
-    with stopped(users):
-        yield
+    yield users
     succeed(users)
     by_user = {item.key.removeprefix(b"users/"): item.value for item in db.list("users/")}
     assert len(by_user) == 3
@@ -102,8 +101,7 @@ def unique_index(start, db):
 def feed(start, db):
     posters = [start("feed.py", "post", "ann", *(f"{poster}{number:02}" for number in range(75))) for poster in POSTERS]
     until(lambda: db.count("feed/{ann}/"))
-    with stopped(posters):
-        yield
+    yield posters
     succeed(posters)
     succeed([reader := start("feed.py", "read", "ann")])
     pages = [line.split() for line in reader.lines()]
@@ -113,14 +111,16 @@ def feed(start, db):
 
 
 def test_the_recipes_work_through_the_kill_of_a_node(tmp_path):
-    """Each recipe begins, yields for the kill, and checks its results."""
+    """Each recipe begins, yields the processes to stop until the kill, and checks its results."""
     with playground(tmp_path, 19000, "--leaders", "1") as cluster, ExitStack() as stack:
         db = stack.enter_context(ringleader.Client(cluster.leaders))
         start = Programs(cluster, stack).start
         recipes = [recipe(start, db) for recipe in (registry, semaphore, unique_index, feed, work_queue)]
-        for recipe in recipes:
-            next(recipe)
-        cluster.kill_the_primary_of("{jobs}/")
+        # They all continue right after the kill: a call ends with its timeout, also if its process was stopped.
+        with ExitStack() as pause:
+            for recipe in recipes:
+                pause.enter_context(stopped(next(recipe) or []))
+            cluster.kill_the_primary_of("{jobs}/")
         for recipe in recipes:
             with pytest.raises(StopIteration):
                 next(recipe)
