@@ -250,7 +250,7 @@ impl LeaderConnection {
         self.leaders.address(self.next_member - 1)
     }
 
-    /// Whether a probe of this viewleader runs, or has an outcome that nobody has taken yet.
+    /// Whether a probe of this viewleader is running, or `connect_beside_probe` has yet to take its outcome.
     fn is_probed(&self, address: &str) -> bool {
         self.silent.as_ref().is_some_and(|(silent, probe)| silent == address && !probe.is_empty())
     }
