@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// How long a run continues after its last fault if it has no fixed duration.
+/// How long a run continues after its last fault if it has no fixed duration. It includes a whole second to measure the load in.
 const QUIET_AT_END: Duration = Duration::from_secs(2);
 
 /// The injected faults and their consequences.
@@ -73,6 +73,8 @@ impl RunPlan<'_> {
             injected.left_out = left_out.map(|kind| kind.name()).collect();
         }
         let rest = ends.map_or(QUIET_AT_END, |ends| ends.saturating_duration_since(Instant::now()));
+        // The pauses between rapid faults are too short to measure the load in.
+        let rest = if self.flags.rapid { rest.max(QUIET_AT_END) } else { rest };
         clients.sleep(rest, self.display).await;
         injected
     }

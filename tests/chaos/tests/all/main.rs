@@ -205,6 +205,17 @@ fn a_blocked_log_stops_no_server() {
     assert_the_promise_holds("blocked-logs");
 }
 
+/// Guards against rapid faults that fill the whole time of a run, and leave none to measure the load.
+#[test]
+#[ignore = "slow"]
+fn a_rapid_run_of_a_fixed_time_measures_the_load() {
+    let directory = temporary_directory();
+    let line = "run --rapid --seconds 3 --faults kill --nodes 3 --partitions 8 --workloads sets --clients 1 \
+                --secure=false --floor 1";
+    let output = dht_chaos(directory.path(), line).output().unwrap();
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
+}
+
 /// Guards against a long wait that the report omits, or excuses only because a fault was going on.
 #[test]
 #[ignore = "slow"]
