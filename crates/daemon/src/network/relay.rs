@@ -44,7 +44,6 @@ impl RelayService {
         environment: &Environment,
         targets: impl Fn(Passenger) -> Vec<String> + Send + Sync + 'static,
     ) -> RelayServer<RelayService> {
-        metrics::gauge!("relayed_client_connections").increment(0);
         let service = RelayService {
             connector: environment.connector(),
             pinger: Pinger::new(environment.connector()),

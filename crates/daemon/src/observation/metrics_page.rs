@@ -61,6 +61,7 @@ pub fn begin_metrics() -> Result<(), Error> {
     metrics::describe_gauge!("certificate_expiry_timestamp_seconds", "When this server's certificate expires");
     show_histogram("log_sync_duration_seconds", "How long the disk took to sync the write-ahead log");
     show_gauge("relayed_connections", "Connections that this server passes on for storage nodes");
+    show_gauge("relayed_client_connections", "Connections that this server passes on for clients");
     show_counter("connections_refused_total", "Connections refused during the TLS handshake");
     show_counter("connections_replaced_total", "Idle connections closed because a listener had reached its limit");
     show_counter("messages_refused_total", "gRPC requests refused because they were too large");

@@ -108,6 +108,9 @@ async fn documented_metrics_exist_from_the_start() -> Result<()> {
         let names: Vec<&str> = always.flat_map(|row| row[1].split('`').skip(1).step_by(2)).collect();
         let missing: Vec<_> = names.iter().filter(|name| !page.contains(&format!("# TYPE {name} "))).collect();
         ensure!(names.len() > 20 && missing.is_empty(), "{role:?} lacks {missing:?}");
+        let shown = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+        let unexplained: Vec<_> = shown.filter(|name| !page.contains(&format!("# HELP {name} "))).collect();
+        ensure!(unexplained.is_empty(), "{role:?} has no help text for {unexplained:?}");
     }
     Ok(())
 }
