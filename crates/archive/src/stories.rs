@@ -216,6 +216,20 @@ async fn a_late_listing_does_not_pass_for_a_clock_that_fell_behind() {
     assert_eq!(archive.choose(Some(10_111)).await, Ok(10_110));
 }
 
+/// A clock is far ahead, and is corrected. The next session sees only the first point of that time, and the one after it sees all.
+#[tokio::test]
+async fn a_session_among_misdated_points_does_not_pass_for_a_clock_that_fell_behind() {
+    let ahead = [point(0, 9_990, 90, 0), point(1, 10_500, 102, 0), point(2, 10_504, 106, 0), point(3, 10_512, 114, 0)];
+    let (among_them, after_them) = (
+        [point(4, 10_021, 103, 480)],
+        [point(5, 10_028, 116, 486), point(6, 10_110, 194, 486), point(7, 10_300, 200, 486)],
+    );
+    let mut archive = Archive::of(&ahead);
+    archive.add_session(Some(&ahead[1]), &among_them);
+    archive.add_session(ahead.last(), &after_them);
+    assert_eq!(archive.choose(Some(10_121)).await, Ok(10_110));
+}
+
 /// Two sessions that don't see each other each make a point of an idle cluster. The one with the later date has the earlier stamp.
 #[tokio::test]
 async fn points_with_the_same_keys_dont_pass_for_a_clock_that_fell_behind() {

@@ -110,8 +110,12 @@ impl Reader {
         let as_stamped = self.moments();
         if matching_dates(&in_true_order) == matching_dates(&as_stamped) {
             let have_same_keys = |one, other| order::have_same_keys(one, other, &timelines);
-            dates::refuse_if_clock_may_be_behind(&as_stamped, wanted_ms, choice.time_ms, have_same_keys)
-                .map_err(Error::Usage)?;
+            let check =
+                |moments| dates::refuse_if_clock_may_be_behind(moments, wanted_ms, choice.time_ms, have_same_keys);
+            // Stamps that are out of order can feign a jump of the clock, so the true order must show it too.
+            if check(&in_true_order).is_err() {
+                check(&as_stamped).map_err(Error::Usage)?;
+            }
         }
         let rival_ms = rival_of(&choice, &in_true_order, wanted_ms);
         Ok((choice, rival_ms))
