@@ -204,13 +204,14 @@ impl LoadedNamespace {
         if let Some(checkpoint) = self.upkeep.offer(before) {
             head.name_checkpoint(checkpoint);
         }
-        let proof = Proof { ticket: shared.ticket(), replaced: before.stored().cloned() };
+        let ticket = shared.ticket();
         let swap = shared.log.swap(head, draft.log.clone().into(), precedence);
         let swap = self.call(swap).await?;
         if matches!(swap, Swap::CheckpointLost) {
             self.upkeep.withdraw_offer();
         }
         let Swap::Done { head, is_contended } = swap else { return Ok(None) };
+        let proof = Proof { ticket, replaced: before.stored().map(|found| (found.clone(), shared.ticket())) };
         shared.set_outage(Outage::CutOff, false);
         note_commit();
         let snapshot = self.publish(*head, state, proof);

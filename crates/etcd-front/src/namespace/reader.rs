@@ -35,7 +35,9 @@ async fn current(shared: &Shared) -> Published {
     shared.set_outage(Outage::CutOff, false);
     let is_current = |snapshot: &Snapshot| {
         let Proof { ticket: own_ticket, replaced } = &snapshot.proof;
-        let has_replaced = replaced.as_ref().is_some_and(|replaced| head.stored() == Some(replaced));
+        // If a read that began after the commit finds the replaced head, the store has lost that commit.
+        let has_replaced =
+            replaced.as_ref().is_some_and(|(replaced, ended)| *ended > ticket && head.stored() == Some(replaced));
         snapshot.head == head || *own_ticket > ticket || has_replaced
     };
     let catch_up = async {

@@ -39,8 +39,8 @@ pub(crate) struct Snapshot {
 pub(super) struct Proof {
     /// The [`Shared::ticket`] from before the call that has read or written its head.
     pub(super) ticket: u64,
-    /// If this front has committed it: the head that it has replaced, as that was stored.
-    pub(super) replaced: Option<Found>,
+    /// If this front has committed it: the head that it has replaced, as that was stored, and a ticket from after the commit.
+    pub(super) replaced: Option<(Found, u64)>,
 }
 
 /// What a front keeps of a namespace even while the namespace is not loaded.

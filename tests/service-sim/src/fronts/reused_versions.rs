@@ -70,3 +70,27 @@ async fn lose_a_revocation(seed: u64, lost_puts: u32) {
     let answer = client.range("/key").await.unwrap();
     assert_eq!(answer.kvs[0].value, "kept", "after {lost_puts} lost puts");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_write_is_not_read() {
+    for seed in 0..4 {
+        for puts in 1..4 {
+            tokio::task::LocalSet::new().run_until(Box::pin(read_after_a_loss(seed, puts))).await;
+        }
+    }
+}
+
+/// If one put is lost, the store has the very head that the front's last commit has replaced.
+async fn read_after_a_loss(seed: u64, lost_puts: u32) {
+    let stage = &Stage::new(World::new(Random::new(seed)));
+    Operator::new(stage).set_up().await;
+    let client = Client::connect(stage, &stage.tenants[0]).await.unwrap();
+    client.put("/key", "kept".into(), 0).await.unwrap();
+    let copy = stage.cluster.lock().disks.clone();
+    for _ in 0..lost_puts {
+        client.put("/key", "lost".into(), 0).await.unwrap();
+    }
+    stage.cluster.lock().put_back(copy);
+    let answer = client.range("/key").await.unwrap();
+    assert_eq!(answer.kvs[0].value, "kept", "after {lost_puts} lost puts");
+}
