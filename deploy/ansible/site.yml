@@ -47,8 +47,14 @@
         cluster_exists: "{{ members.results | map(attribute='stat.exists', default=false) is any }}"
       when: "'viewleader' in servers"
 
+    # One that crashes again and again is active after each start. So after a crash, the same process must stay for a while.
     - name: Look for servers that don't run
-      ansible.builtin.command: systemctl is-active {{ item }}
+      ansible.builtin.shell: |
+        show() { systemctl show --value --property=$1 {{ item }}; }
+        process=$(show MainPID)
+        systemctl is-active --quiet {{ item }} || exit 1
+        [ "$(show NRestarts)" = 0 ] || sleep 10
+        [ "$(show MainPID)" = "$process" ] && [ "$process" != 0 ]
       loop: "{{ servers }}"
       register: states
       changed_when: false
@@ -56,7 +62,7 @@
 
     - name: Install and start them
       ansible.builtin.include_tasks: server.yml
-      loop: "{{ states.results | rejectattr('stdout', 'eq', 'active') | map(attribute='item') | list }}"
+      loop: "{{ states.results | rejectattr('rc', 'eq', 0) | map(attribute='item') | list }}"
       loop_control: { loop_var: server }
 
 - name: Upgrade the servers, one after the other

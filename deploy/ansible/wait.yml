@@ -6,7 +6,9 @@
     crashes=0
     for second in $(seq {{ wait_seconds | default(600) }}); do
         if dhtctl status --output json | grep --quiet '"whole": true'; then exit 0; fi
-        systemctl is-active --quiet {{ server }} || crashes=$((crashes + 1))
+        process=$(systemctl show --value --property=MainPID {{ server }})
+        if [ "$process" = 0 ] || [ "$process" != "${before:-$process}" ]; then crashes=$((crashes + 1)); fi
+        before=$process
         if [ $crashes -ge 10 ]; then exit 1; fi
         sleep 1
     done

@@ -165,7 +165,8 @@ check_programs storaged
 say "upgraded all hosts"
 
 cp "$work/second"/{viewleader,dhtctl} "$work/broken/"
-printf '#!/bin/sh\necho "this version does not start"\nexit 1\n' > "$work/broken/storaged"
+# It fails late, so that systemd mostly calls it active.
+printf '#!/bin/sh\nsleep 4\necho "this version does not start"\nexit 1\n' > "$work/broken/storaged"
 if playbook site -e "programs=$work/broken"; then fail "an upgrade to a broken version has succeeded"; fi
 grep --quiet "The upgrade stopped at storaged on 10.0.0.1" "$ansible_log" || { cat "$ansible_log" >&2; fail "another error"; }
 grep --quiet "this version does not start" "$ansible_log" || { cat "$ansible_log" >&2; fail "no reason is given"; }
