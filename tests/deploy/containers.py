@@ -218,17 +218,22 @@ class Kubernetes:
         for mount in container["volumeMounts"]:
             if mount["name"] in secrets:
                 path = self.machine.work / "secrets" / pod / mount["name"]
-                shutil.rmtree(path, ignore_errors=True)
-                path.mkdir(parents=True)
-                for name, content in self.secrets.get(secrets[mount["name"]], {}).items():
-                    (path / name).write_text(content)
-                    (path / name).chmod(0o440)
-                    os.chown(path / name, 0, USER)
+                # A further command runs in the same pod, whose server may be reading these files.
+                if command is None:
+                    self.write_secret(secrets[mount["name"]], path)
             else:
                 path = self.machine.volume(f"{mount['name']}-{pod}", fs_group=True)
             mounts[mount["mountPath"]] = path
         arguments = [re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], word) for word in container["args"]]
         return command or arguments, variables, mounts
+
+    def write_secret(self, secret: str, path: Path) -> None:
+        shutil.rmtree(path, ignore_errors=True)
+        path.mkdir(parents=True)
+        for name, content in self.secrets.get(secret, {}).items():
+            (path / name).write_text(content)
+            (path / name).chmod(0o440)
+            os.chown(path / name, 0, USER)
 
     def start(self, pod):
         self.machine.start(pod, *self.what(pod))
