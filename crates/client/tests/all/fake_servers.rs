@@ -453,7 +453,9 @@ pub(crate) async fn silent_server() -> (String, JoinHandle<()>) {
     (address, task)
 }
 
-/// An address at which nothing listens.
+/// An address at which nothing listens. Its port stays taken, or the server of another test could get it.
 pub(crate) fn unused_address() -> String {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+    let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    socket.local_addr().unwrap().to_string()
 }
