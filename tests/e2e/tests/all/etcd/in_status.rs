@@ -40,6 +40,8 @@ async fn a_full_namespace_is_a_notice_and_a_damaged_one_is_the_headline() -> Res
 fn a_namespace_without_fronts_is_named_until_it_is_removed() -> Result<()> {
     let playground = small_playground(&["--restart"])?;
     let (leaders, address) = (playground.leaders()?, free_address()?);
+    // A front that first reports after the death of another one takes its place.
+    await_status(&leaders, "both fronts are listed", |status| status["fronts"][1].is_object())?;
     let start = || {
         let front = Front::start(&playground, &address, "shop", "")?;
         await_status(&leaders, "the front is listed", |status| status["fronts"].to_string().contains("shop"))?;
