@@ -6,6 +6,7 @@ its own inputs have changed since (suite_inputs.py). The logs are in target/qual
 """
 
 import argparse
+import fcntl
 import re
 import subprocess
 import sys
@@ -117,9 +118,11 @@ def verdict(rows: dict[str, Row]) -> str:
 
 def report(changed: list[Row]) -> None:
     """Replaces these rows only: another run may have written its own meanwhile."""
-    rows = read_rows() | {row.suite: row for row in changed}
-    table = "".join("| " + " | ".join(astuple(row)) + " |\n" for row in rows.values())
-    (TOP / REPORT).write_text(HEADER.format(verdict=verdict(rows)) + table)
+    with (TOP / SCRIPT).open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        rows = read_rows() | {row.suite: row for row in changed}
+        table = "".join("| " + " | ".join(astuple(row)) + " |\n" for row in rows.values())
+        (TOP / REPORT).write_text(HEADER.format(verdict=verdict(rows)) + table)
 
 
 def judge(exit_code: int, log: str) -> str:
