@@ -55,7 +55,9 @@ async fn members_keep_their_connections() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_answers_still_count() {
     let (cluster, _, _links) = connected(Duration::from_millis(120)).await;
-    let _session = Node::new(1).await.join(&cluster).await;
+    // An impatient leader commits now and then too, if it is woken so late that the answer is there.
+    let mut nodes = futures::future::join_all((1..=5).map(Node::new)).await;
+    let _sessions = soon("five registrations", cluster.join_all(&mut nodes)).await;
 }
 
 /// Guards against two different views with the same epoch, and against losing an acknowledged change when leaders are
