@@ -85,6 +85,7 @@ scripts![
     takeover_adopts_latest_term,
     takeover_over_broken_streams,
     transaction_failover,
+    transaction_fails_at_home,
     transaction_fencing,
     transaction_ranges,
     transaction_same_primary,

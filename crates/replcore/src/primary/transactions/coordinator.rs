@@ -40,6 +40,16 @@ fn are_heavy(parts: &[(PartitionId, TransactionPart)]) -> bool {
     operations.map(|(_, it)| it.value_bytes()).sum::<usize>() >= HEAVY_BYTES
 }
 
+/// P25 (prepare and vote): once a condition has failed at the home, no vote can change the branch. Only a participant with steps in
+/// that branch, or with a fence to check, still has to be asked.
+fn needs_no_votes(proposal: &TransactionProposal, own: &EvaluatedPart) -> bool {
+    proposal
+        .parts
+        .iter()
+        .skip(1)
+        .all(|(_, part)| !own.result.holds && part.otherwise.is_empty() && part.fence.is_none())
+}
+
 /// `None` if the outcome is too large to be remembered.
 fn to_remember(outcome: &TransactionOutcome) -> Option<Bytes> {
     let encoded = outcome.encode();
@@ -100,7 +110,7 @@ impl Primary {
                 let own = own.map(|own| own.with_ranges(&local.data, &proposal.ranges));
                 match own.map(|own| EvaluatedPart { seen: own.seen.max(fence_seen), ..own }) {
                     None => local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid)),
-                    Some(own) if proposal.parts.len() == 1 => {
+                    Some(own) if needs_no_votes(&proposal, &own) => {
                         self.transact_here(local, handle, &proposal, own, new_fence);
                     }
                     Some(own) => self.begin_attempt(local, handle, proposal, own, new_fence),
@@ -116,7 +126,7 @@ impl Primary {
         Ok(())
     }
 
-    /// All keys belong to this partition: the transaction is an ordinary batch.
+    /// The outcome depends only on this partition: the transaction is an ordinary batch.
     fn transact_here(
         &mut self,
         local: &mut LocalReplica,
