@@ -21,6 +21,8 @@ pub(crate) enum Fault {
     IsolateNode,
     /// A client reaches nothing, for longer than most leases last.
     IsolateClient,
+    /// The same, for longer than a watch may take to notice it. One node's answers stop a moment before the others.
+    Outage,
     /// A client reaches only one node, and that node reaches no other server.
     Island,
     /// Two viewleaders or two nodes are down.
@@ -79,6 +81,11 @@ impl Weather {
             Fault::IsolateLeader => self.cut(&[leader], &everyone, 500, 4000).await,
             Fault::IsolateNode => self.cut(&[node], &everyone, 500, 4000).await,
             Fault::IsolateClient => self.cut(&[client], &entrances(), 500, 8000).await,
+            Fault::Outage => {
+                network.set_cut(node, client, true);
+                world.pause(100, 200).await;
+                self.cut(&[client], &entrances(), 7000, 8000).await;
+            }
             Fault::Island => {
                 let others = Vec::from_iter(servers().into_iter().filter(|server| *server != node));
                 self.cut(&[client, node], &others, 8000, 12_000).await;

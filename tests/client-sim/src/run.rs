@@ -30,6 +30,8 @@ pub enum Story {
     Return,
     /// A distant holder of a lock is cut from the leader, at any moment between two renewals. Only if it is asked for.
     Detour,
+    /// A client is cut from all servers while its watches load. Only if it is asked for.
+    Outage,
     /// Programs list and change groups of keys, while one server at a time fails or is cut from them.
     Lists,
 }
@@ -95,6 +97,7 @@ impl Stage {
             Story::Throng => self.crowd(10_000).await?,
             Story::Lines => Box::pin(self.lines(&judge)).await?,
             Story::Detour => Box::pin(self.detour()).await?,
+            Story::Outage => Box::pin(self.outage(&judge)).await?,
             Story::Return => Box::pin(self.return_to_direct_ways()).await?,
         }
         let Weather { world, network, clients, .. } = &self.weather;
@@ -129,7 +132,7 @@ impl Stage {
         clients.extend(Some(host).filter(|host| *host != "judge"));
         world.note(format_args!("{host} has {line:?} and the addresses {addresses:?}"));
         let promised = match self.story {
-            Story::Storm => Promised::Safety,
+            Story::Storm | Story::Outage => Promised::Safety,
             Story::Cuts if line.delay.is_zero() && !is_hidden => Promised::Speed,
             _ => Promised::Progress,
         };
@@ -218,6 +221,19 @@ impl Stage {
             self.ledger.close();
         };
         tokio::join!(story, locks::keep_a_lock(&process));
+        Some(())
+    }
+
+    async fn outage(&mut self, judge: &Process) -> Option<()> {
+        let line = Line { delay: self.weather.world.between_ms(20, 50), bytes_per_second: None };
+        let (process, opening) = (self.start("far", line, false).await?, line.delay * 10);
+        let story = async {
+            sleep(opening).await;
+            self.weather.cause(Fault::Outage).await;
+            sleep(ms(3000)).await;
+            self.ledger.close();
+        };
+        tokio::join!(story, keys::read_own_writes(judge), watches::keep_opening(&process, opening));
         Some(())
     }
 

@@ -50,6 +50,12 @@ fn a_distant_holder_finds_a_relay_before_its_lease_ends() {
 }
 
 #[test]
+#[ignore = "slow: seconds of CPU time"]
+fn watches_that_load_through_an_outage_catch_up_before_they_are_current() {
+    (0..3).for_each(|seed| holds(Story::Outage, seed, "events"));
+}
+
+#[test]
 fn a_client_returns_to_the_direct_ways_and_loses_no_answer() {
     holds(Story::Return, 9, "seeds");
 }

@@ -6,11 +6,12 @@ use bytes::Bytes;
 use client::{PutOutcome, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use types::{Condition, Seq};
 
 /// How long a watch may take to notice that a partition is away.
-const NOTICED_WITHIN: std::time::Duration = ms(6000);
+const NOTICED_WITHIN: Duration = ms(6000);
 
 struct Cache {
     target: WatchTarget,
@@ -45,11 +46,18 @@ impl Cache {
 pub(crate) async fn keep_caches(process: &Process, writers: &[Process]) {
     let keys = writers.iter().map(|writer| WatchTarget::Key(format!("service/{}/0", writer.host).into()));
     let targets = keys.chain([WatchTarget::Prefix("service/".into())]);
-    join_all(targets.map(|target| keep_a_cache(process, target))).await;
+    join_all(targets.map(|target| keep_a_cache(process, target, process.world.between_ms(0, 4000)))).await;
 }
 
-async fn keep_a_cache(process: &Process, target: WatchTarget) {
-    process.world.pause(0, 4000).await;
+/// Opens one watch after the other for this long. So at the end, there is one in each phase of loading.
+pub(crate) async fn keep_opening(process: &Process, time: Duration) {
+    const COUNT: u32 = 20;
+    let prefix = || WatchTarget::Prefix("service/".into());
+    join_all((0..COUNT).map(|number| keep_a_cache(process, prefix(), time * number / COUNT))).await;
+}
+
+async fn keep_a_cache(process: &Process, target: WatchTarget, after: Duration) {
+    sleep(after).await;
     // A watch may fail while it loads.
     while let Err(error) = follow(process, target.clone()).await {
         process.failed("progress", &format!("a watch: {error}"));
