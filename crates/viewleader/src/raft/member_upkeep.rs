@@ -38,6 +38,8 @@ async fn promote_one(group: &Group) -> Result<(), NotChanged> {
     let (_, list) = group.settled_members().await?;
     let moved = new_addresses::corrections(group, &list);
     if moved.is_new_place {
+        // A new leader's log may hold registrations that it has not applied yet.
+        group.read_barrier().await.map_err(|_| NotChanged::NotLeader)?;
         let commands = group.state().borrow().forgetting_addresses();
         for command in commands {
             match group.propose(command).await.map_err(|_| NotChanged::NotLeader)? {

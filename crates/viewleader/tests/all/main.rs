@@ -12,6 +12,7 @@ mod network_partitions;
 mod odd_clocks;
 mod restarts;
 mod simulated_elections;
+mod simulated_moves;
 mod simulated_network;
 mod support;
 mod users;

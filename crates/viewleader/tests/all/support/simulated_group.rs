@@ -45,22 +45,40 @@ pub fn start(seed: u64, random: &Random, directory: &Path, deafness: &Deafness) 
     builder.max_message_latency(Duration::from_millis(20));
     let mut sim = builder.build();
     let snapshot_interval = SNAPSHOT_INTERVALS[seed as usize % SNAPSHOT_INTERVALS.len()];
-    for (place, host) in MEMBERS.iter().enumerate() {
-        let config = config(place, directory);
-        let starts = Random::new(random.next());
-        let is_deaf = deafness[place].clone();
-        sim.host(*host, move || {
-            let network = Arc::new(SimulatedNetwork::new(starts.next(), snapshot_interval));
-            let config = config.clone();
-            let is_deaf = is_deaf.clone();
-            async move {
-                let incoming = incoming(is_deaf).await?;
-                viewleader::run_in(network, incoming, None, config, Box::pin(std::future::pending())).await?;
-                Ok(())
-            }
-        });
+    for (place, is_deaf) in deafness.iter().enumerate() {
+        add_host(&mut sim, config(place, directory), random, snapshot_interval, is_deaf.clone());
     }
     sim
+}
+
+/// Starts the members again on other hosts, with `--addresses-changed`.
+pub fn move_to(sim: &mut Sim<'static>, hosts: [&str; 3], random: &Random, directory: &Path) {
+    for (place, host) in hosts.into_iter().enumerate() {
+        sim.crash(MEMBERS[place]);
+        let moved = Config {
+            name: host.to_owned(),
+            listen: address(host),
+            advertise: address(host),
+            peers: hosts.map(address).into(),
+            addresses_changed: true,
+            ..config(place, directory)
+        };
+        add_host(sim, moved, random, SNAPSHOT_INTERVALS[3], Arc::default());
+    }
+}
+
+fn add_host(sim: &mut Sim<'static>, config: Config, random: &Random, snapshot_interval: u64, is_deaf: Arc<AtomicBool>) {
+    let starts = Random::new(random.next());
+    sim.host(config.name.clone(), move || {
+        let network = Arc::new(SimulatedNetwork::new(starts.next(), snapshot_interval));
+        let config = config.clone();
+        let is_deaf = is_deaf.clone();
+        async move {
+            let incoming = incoming(is_deaf).await?;
+            viewleader::run_in(network, incoming, None, config, Box::pin(std::future::pending())).await?;
+            Ok(())
+        }
+    });
 }
 
 fn config(place: usize, directory: &Path) -> Config {
