@@ -50,13 +50,21 @@ const PING_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct KnownServers {
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) viewleaders: watch::Receiver<Vec<String>>,
+    pub(crate) own_address: String,
 }
 
 impl KnownServers {
     pub(crate) fn addresses(&self) -> Vec<String> {
-        let mut all = self.viewleaders.borrow().clone();
-        all.extend(self.view.borrow().nodes.values().map(|node| node.address.clone()));
+        let mut all = self.nodes();
+        all.extend_from_slice(&self.viewleaders.borrow());
         all
+    }
+
+    /// P39 (an address is no identity): a view without this node's address may name the nodes of a cluster that this one was
+    /// copied from.
+    fn nodes(&self) -> Vec<String> {
+        let nodes: Vec<String> = self.view.borrow().nodes.values().map(|node| node.address.clone()).collect();
+        if nodes.contains(&self.own_address) { nodes } else { Vec::new() }
     }
 }
 
@@ -65,15 +73,14 @@ pub(crate) struct Detours {
     /// Always connects directly.
     connector: Connector,
     pinger: Pinger,
-    own_address: String,
     servers: KnownServers,
     searches: Semaphore,
 }
 
 impl Detours {
-    pub(crate) fn new(routes: Routes, connector: Connector, own_address: String, servers: KnownServers) -> Detours {
+    pub(crate) fn new(routes: Routes, connector: Connector, servers: KnownServers) -> Detours {
         let pinger = Pinger::new(connector.clone());
-        Detours { routes, connector, pinger, own_address, servers, searches: Semaphore::new(SEARCHES_MAX) }
+        Detours { routes, connector, pinger, servers, searches: Semaphore::new(SEARCHES_MAX) }
     }
 
     /// Gives each suspected server a task. Runs until the node ends.
@@ -194,11 +201,11 @@ impl Detours {
     fn candidates(&self, target: &str) -> Vec<Vec<String>> {
         let present = self.routes.relay_to(target);
         let proven: BTreeSet<String> = self.routes.relays().into_values().collect();
-        let nodes = self.servers.view.borrow().nodes.values().map(|node| node.address.clone()).collect();
+        let (nodes, own_address) = (self.servers.nodes(), &self.servers.own_address);
         let viewleaders = self.servers.viewleaders.borrow().clone();
         let random = RandomState::new();
         let others = [nodes, viewleaders].map(|mut addresses: Vec<String>| {
-            addresses.retain(|other| other != target && *other != self.own_address && Some(other) != present.as_ref());
+            addresses.retain(|other| other != target && other != own_address && Some(other) != present.as_ref());
             addresses.sort_by_cached_key(|address| (!proven.contains(address), random.hash_one(address)));
             addresses.truncate(ASKED_MAX);
             addresses
@@ -262,9 +269,10 @@ mod tests {
         server(&all, is_cut.clone()).await;
         let bridge = server(&all, Arc::default()).await;
         let view = View::new(ClusterId(7), PartitionCount::new(1).unwrap(), 1);
-        let servers = KnownServers { view: watch::channel(Arc::new(view)).1, viewleaders: all.subscribe() };
+        let view = watch::channel(Arc::new(view)).1;
+        let servers = KnownServers { view, viewleaders: all.subscribe(), own_address: String::new() };
         let connector = Connector::new(Some(NODE.into()), tls::Credentials::default());
-        let detours = Detours::new(Routes::default(), connector, String::new(), servers);
+        let detours = Detours::new(Routes::default(), connector, servers);
         Bench { detours, target, bridge, is_cut, all }
     }
 

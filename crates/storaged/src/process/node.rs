@@ -159,8 +159,9 @@ async fn live(
     let mut servers =
         Servers::start(&admission, known_view, gate.clone(), (health.clone(), examiner), ports, stop.clone())?;
 
-    let known_servers = KnownServers { view: view.subscribe(), viewleaders: viewleaders.subscribe() };
-    let detours = Detours::new(routes.clone(), config.environment.connector(), address.clone(), known_servers);
+    let known_servers =
+        KnownServers { view: view.subscribe(), viewleaders: viewleaders.subscribe(), own_address: address.clone() };
+    let detours = Detours::new(routes.clone(), config.environment.connector(), known_servers);
     let _detours = config.detours.then(|| AbortOnDropHandle::new(tokio::spawn(detours.run())));
     let description = NodeDescription {
         started_by: daemon::started_by(&config.data_dir, &address),

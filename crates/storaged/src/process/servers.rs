@@ -88,7 +88,11 @@ impl Servers {
             .map_err(|error| Error::System { action: "draw a random number", reason: error.to_string() })?;
         let dispatcher = Arc::new(Dispatcher::new(admission.clone(), cluster, client));
         let gateway = http_front::router(dispatcher.clone(), gate.clone());
-        let servers = KnownServers { view: known_view.view.clone(), viewleaders: known_view.viewleaders.clone() };
+        let servers = KnownServers {
+            view: known_view.view.clone(),
+            viewleaders: known_view.viewleaders.clone(),
+            own_address: known_view.address.clone(),
+        };
         let relay = RelayService::server(&known_view.environment, move |_| servers.addresses());
         let leaders = LeadersServer::new(known_view).max_encoding_message_size(MESSAGE_BYTES_MAX);
         let stop_grpc = stop.clone().cancelled_owned();

@@ -3,10 +3,12 @@
 use anyhow::{Result, ensure};
 use e2e::dhtctl_commands::exit_code::{NOT_FOUND, UNAVAILABLE};
 use e2e::dhtctl_commands::{json, run, run_refused};
+use e2e::playground::{await_condition, signal};
 use e2e::status::{ALL_RIGHT, await_status, await_verdict};
 use e2e::{Playground, Process, Role, Server, free_address};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
+use std::time::Duration;
 
 const PARTITIONS: (&str, &str) = ("DHT_PARTITIONS", "8");
 
@@ -45,7 +47,8 @@ fn a_foreign_server_at_a_viewleaders_address_is_named_and_harms_nobody() -> Resu
     run_refused(&leaders[..2], "getr owner --timeout 1s", UNAVAILABLE, &["no cluster has most of these addresses"])
 }
 
-/// The copy runs first, with a node missing. So it makes decisions, and its nodes get further than the original's.
+/// The copy runs first, with a node missing. So it makes decisions, and its nodes get further than the original's. Its viewleaders
+/// are silent at first, so its nodes look for relays.
 #[test]
 #[ignore = "slow"]
 fn a_copy_of_a_cluster_never_touches_the_original() -> Result<()> {
@@ -63,7 +66,13 @@ fn a_copy_of_a_cluster_never_touches_the_original() -> Result<()> {
         Server::start(process, &of_copy, &moved)
     };
     let old_addresses = originals.iter().map(|it| TcpListener::bind(&it.grpc)).collect::<Result<Vec<_>, _>>()?;
-    let _copy = copies[..5].iter().map(start_copy).collect::<Result<Vec<_>>>()?;
+    let its_leaders = copies[..3].iter().map(start_copy).collect::<Result<Vec<_>>>()?;
+    await_condition("the copy's viewleaders listen", || Ok(of_copy.iter().all(|it| TcpStream::connect(it).is_ok())))?;
+    its_leaders.iter().try_for_each(|server| signal(server.pid(), "STOP"))?;
+    let its_nodes = copies[3..5].iter().map(start_copy).collect::<Result<Vec<_>>>()?;
+    await_condition("the copy's nodes wait", || Ok(its_nodes.iter().all(|it| it.log().contains("waiting for a"))))?;
+    std::thread::sleep(Duration::from_secs(1));
+    its_leaders.iter().try_for_each(|server| signal(server.pid(), "CONT"))?;
     run(&of_copy, "setr first junk --timeout 30s", 0)?;
     await_status(&of_copy, "a node is dead", |status| status["health"] == "under-replicated")?;
     for old in old_addresses {
