@@ -157,15 +157,14 @@ fn digits(value: f64) -> String {
     }
 }
 
-/// Like [`digits`], with a comma before the thousands.
+/// Like [`digits`], with commas between groups of three.
 fn grouped(value: f64) -> String {
-    let digits = digits(value);
-    match digits.len().checked_sub(3) {
-        Some(thousands @ 1..) if !digits.contains('.') => {
-            format!("{},{}", &digits[..thousands], &digits[thousands..])
-        }
-        _ => digits,
+    let mut digits = digits(value);
+    let whole = digits.find('.').unwrap_or(digits.len());
+    for place in (1..whole.saturating_sub(2)).rev().step_by(3) {
+        digits.insert(place, ',');
     }
+    digits
 }
 
 #[cfg(test)]
@@ -208,6 +207,12 @@ put, 64 clients
 4 differences are larger than the noise."
         );
         assert!(report(3).text().ends_with("0.50–0.50\n\nA verdict needs at least 7 rounds."), "{}", report(3).text());
+    }
+
+    #[test]
+    fn digits_come_in_groups_of_three() {
+        let figures = [0.5, 35.3, 999.0, 1_000.0, 262_939.0, 1_470_588.0].map(grouped);
+        assert_eq!(figures, ["0.50", "35.3", "999", "1,000", "262,939", "1,470,588"]);
     }
 
     #[test]
