@@ -32,7 +32,7 @@ impl MetViewleaders {
         let fresh =
             Content { address: address.to_owned(), given: given.iter().cloned().collect(), members: Vec::new() };
         let stored = directory.read_small(FILE).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the node knows only the viewleaders in --leaders");
+            tracing::warn!(%error, "ignored the file `{FILE}`; the node knows only the viewleaders in --leaders");
             None
         });
         let stored = stored.and_then(|stored| serde_json::from_slice::<Content>(&stored).ok());
