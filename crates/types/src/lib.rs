@@ -4,6 +4,7 @@
 //! - [`position`]: which partition a key belongs to
 //! - [`view`]: the nodes of the cluster, and which of them replicate a partition; [`shared_list`] and [`shared_map`] let
 //!   many views share their memory
+//! - [`protocol_level`]: what all servers of a cluster understand
 //! - [`entry`] and [`record`]: what a partition's log and its state contain
 //! - [`request`], [`transaction`], [`transaction_outcome`], [`page`] and [`range`]: what clients ask for, and the answers
 //! - [`edit`]: changes that depend on the current value; [`decimal`] adds fractions exactly
@@ -47,6 +48,7 @@ pub mod operation;
 pub mod page;
 pub mod placement;
 pub mod position;
+pub mod protocol_level;
 pub mod range;
 pub mod rebalance;
 pub mod receipt;
@@ -79,6 +81,7 @@ pub use log_mark::LogMark;
 pub use operation::{Configure, Operation};
 pub use page::{Page, PageItem, PageQuery};
 pub use position::{PartitionCount, Position};
+pub use protocol_level::ProtocolLevel;
 pub use range::{KeyRange, ListedRange, RangePart, RangePurpose, RangeQuery};
 pub use record::{Record, RecordKey, RecordKind};
 pub use request::{Condition, Fence, Mutation, MutationKind, RequestId, Stamp, WriteOutcome};

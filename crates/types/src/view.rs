@@ -2,6 +2,7 @@
 
 use crate::ids::{ClusterId, Epoch, Incarnation, NodeId, PartitionId, Term};
 use crate::position::PartitionCount;
+use crate::protocol_level::ProtocolLevel;
 use crate::shared_list::SharedList;
 use crate::shared_map::SharedMap;
 use serde::{Deserialize, Serialize};
@@ -137,6 +138,9 @@ pub struct View {
     pub configurations: SharedList<Arc<Configuration>>,
     /// How fast each node may send data to fill other nodes, in bytes per second. 0 means unlimited.
     pub fill_bytes_per_second: u64,
+    /// P83 (protocol level): what all servers understand. It never falls. The viewleaders' snapshots contain it separately.
+    #[serde(skip)]
+    pub level: ProtocolLevel,
 }
 
 /// The changes between two epochs.
@@ -158,6 +162,9 @@ pub struct ViewDelta {
     pub replication: u8,
     /// The value in the newer view.
     pub fill_bytes_per_second: u64,
+    /// The value in the newer view.
+    #[serde(skip)]
+    pub level: ProtocolLevel,
 }
 
 /// A partition that has another configuration than in an older view.
@@ -205,6 +212,7 @@ impl View {
             nodes: SharedMap::default(),
             configurations: SharedList::default(),
             fill_bytes_per_second: FILL_BYTES_PER_SECOND_DEFAULT,
+            level: ProtocolLevel::V0_7,
         }
     }
 
@@ -275,6 +283,7 @@ impl View {
         }
         self.replication = delta.replication;
         self.fill_bytes_per_second = delta.fill_bytes_per_second;
+        self.level = delta.level;
         self.epoch = delta.to;
         Ok(())
     }
@@ -307,6 +316,7 @@ impl View {
             configurations: self.changes_since(older).map(|change| (change.partition, change.now.clone())).collect(),
             replication: self.replication,
             fill_bytes_per_second: self.fill_bytes_per_second,
+            level: self.level,
         }
     }
 }

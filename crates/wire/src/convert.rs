@@ -283,6 +283,7 @@ impl TryFrom<v1::ViewDelta> for ViewDelta {
                 .collect::<Result<_, Malformed>>()?,
             replication: u8::try_from(d.replication).map_err(|_| malformed("the replication factor is above 255"))?,
             fill_bytes_per_second: d.fill_bytes_per_second,
+            level: types::ProtocolLevel::V0_7,
         })
     }
 }
