@@ -32,7 +32,6 @@ mod orchestrators;
 mod port_forward;
 mod preferred_primary;
 mod refusals;
-mod releases;
 mod remembered_viewleaders;
 mod restores;
 mod shared_watch_streams;
