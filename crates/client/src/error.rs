@@ -1,6 +1,6 @@
 //! Errors: why a request was not done, or why its outcome is unknown.
 
-use types::{ErrorCode, FencingToken, PartitionId, Seq};
+use types::{ErrorCode, FencingToken};
 
 /// Why a call has no result. Each message is one line for people.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -52,18 +52,12 @@ pub enum Error {
         /// Why it is unknown.
         message: String,
     },
-    /// The changes that a watch asks for are no longer kept; see [`WatchFrom`](crate::WatchFrom).
-    #[error(
-        "compacted at {oldest}: the changes of {partition} after {after} are no longer kept; start again from the current \
-         values"
-    )]
+    /// A watch can't continue exactly: the changes that it needs are no longer kept, or its cursor is of another cluster or of a
+    /// history that the cluster has lost. Read the keys again.
+    #[error("{message}")]
     Compacted {
-        /// The partition whose history is too short.
-        partition: PartitionId,
-        /// The last change that the watch has seen.
-        after: Seq,
-        /// The oldest change that is kept.
-        oldest: Seq,
+        /// Why, and what to do.
+        message: String,
     },
     /// The fencing token is outdated: the client does not hold the lock any more. Nothing was changed.
     #[error("denied: the lock is no longer held with fencing token {}; the newest known token is {}", token.0, newest.0)]

@@ -63,7 +63,9 @@ pub use keys::scan::{Scan, ScanItem, ScanOptions};
 pub use keys::scratch::Scratch;
 pub use keys::transaction::TransactionBuilder;
 pub use keys::ttls::Ttl;
-pub use keys::watch::{Cursor, ViewWatch, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
+pub use keys::watch::{
+    Cursor, LogPosition, ViewWatch, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate,
+};
 pub use transport::leaders::Leaders;
 pub use transport::node_stream::PendingReceipt;
 pub use transport::node_streams::{NodeStreams, PendingResponse};

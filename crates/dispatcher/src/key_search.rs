@@ -165,7 +165,7 @@ mod tests {
 
     fn page_of(partition: PartitionId) -> Page {
         let item = PageItem { name: partition.0.to_string().into(), seq: Seq(1), value: None, lifetime: None };
-        Page { items: vec![item], at: Seq(1), resume: None }
+        Page { items: vec![item], at: Seq(1), ..Page::default() }
     }
 
     impl Node for TwoNodes {

@@ -3,7 +3,7 @@
 use super::answer::{bad_request, refusal};
 use super::gateway::{Gateway, client_failure};
 use super::input::Listed;
-use super::{turns, watch};
+use super::turns;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, Query, State};
 use axum::http::{StatusCode, header};
@@ -35,9 +35,7 @@ pub(super) async fn list(
     // The semaphore is never closed.
     let _permit = gateway.snapshots.acquire().await;
     let listing = client.list(options(&listed)).await.map_err(|error| client_failure("GET", &for_http(error)))?;
-    let Some(cursor) = watch::id_of(listed.prefix.into(), &client.view(), &listing.cursor) else {
-        return Ok(refusal(StatusCode::INTERNAL_SERVER_ERROR, "GET", "a list lacks a partition; this is a bug"));
-    };
+    let cursor = listing.cursor.to_string();
     // The finished answer is counted by `memory::bound`.
     let _memory = match listing.items.iter().map(bytes_of).sum() {
         0..SMALL_BYTES => None,

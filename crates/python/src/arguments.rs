@@ -1,8 +1,8 @@
 //! Arguments and results as Python has them. A `Vec<u8>` is `bytes` there.
 
-use client::{Cursor, ListOptions, ScanItem};
+use client::{ListOptions, ScanItem};
 use pyo3::prelude::*;
-use types::{Condition, Fence, FencingToken, PartitionId, Seq};
+use types::{Condition, Fence, FencingToken, Seq};
 
 pub(crate) type FenceArgument = Option<(String, u64)>;
 /// A TTL in milliseconds, and a lease.
@@ -43,18 +43,4 @@ pub(crate) fn list_options((prefix, after, before, limit, descending, keys_only)
 
 pub(crate) fn item(ScanItem { key, value, version, .. }: ScanItem) -> Item {
     (key.into(), value.into(), version.0)
-}
-
-/// `PARTITION:POSITION`, separated by commas.
-pub(crate) fn cursor_text(cursor: &Cursor) -> String {
-    let part = |(partition, position): (&PartitionId, &Seq)| format!("{}:{}", partition.0, position.0);
-    Vec::from_iter(cursor.positions.iter().map(part)).join(",")
-}
-
-pub(crate) fn parse_cursor(text: &str) -> Option<Cursor> {
-    let position = |part: &str| {
-        let (partition, position) = part.split_once(':')?;
-        Some((PartitionId(partition.parse().ok()?), Seq(position.parse().ok()?)))
-    };
-    Some(Cursor { positions: text.split(',').map(position).collect::<Option<_>>()? })
 }

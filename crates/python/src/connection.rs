@@ -1,8 +1,7 @@
 //! One client of one process, with its runtime.
 
 use crate::arguments::{
-    ConditionArgument, FenceArgument, LifetimeArgument, ListArguments, condition, cursor_text, fence, item,
-    list_options,
+    ConditionArgument, FenceArgument, LifetimeArgument, ListArguments, condition, fence, item, list_options,
 };
 use crate::call::{Call, lock};
 use crate::errors::{ConditionFailedError, InvalidError, exception};
@@ -236,7 +235,7 @@ impl Connection {
     fn list(&self, arguments: ListArguments) -> PyResult<Call> {
         self.start(async |cluster| {
             let listing = cluster.client().await?.list(list_options(arguments)).await.map_err(exception)?;
-            Ok((Vec::from_iter(listing.items.into_iter().map(item)), cursor_text(&listing.cursor)))
+            Ok((Vec::from_iter(listing.items.into_iter().map(item)), listing.cursor.to_string()))
         })
     }
 

@@ -2,9 +2,8 @@
 //!
 //! Waiting and taking are separate steps, so a wait that is interrupted loses no event.
 
-use crate::arguments::{cursor_text, parse_cursor};
 use crate::call::{Call, lock};
-use crate::errors::{CompactedError, InvalidError, exception};
+use crate::errors::{CompactedError, exception};
 use crate::unforked::Unforked;
 use client::{Client, Cursor, WatchEvent, WatchFrom, WatchStatus, WatchTarget};
 use futures::FutureExt;
@@ -14,13 +13,15 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
-use types::PartitionId;
+use tokio::time::{Instant, timeout};
 
 /// A cursor also moves without events. An old one could be compacted although nothing was missed.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// If the program asks for the status.
 const LOOK_OFTEN: Duration = Duration::from_millis(100);
+
+/// A watch is not current if the program has left an event for this long.
+const UNTAKEN_MAX: Duration = Duration::from_secs(1);
 
 /// A key, its value, its version, and whether it has expired.
 type Event = (Vec<u8>, Option<Vec<u8>>, u64, bool);
@@ -32,12 +33,17 @@ struct Reader {
     is_loading: bool,
     /// While it loads, one event is held back. So the program has its cursor together with the last one.
     held: Option<Event>,
+    /// Changes were lost. The library would load the values again, but an event can't tell the program to forget the old ones.
+    has_restarted: bool,
 }
 
 impl Reader {
     /// Safe to cancel.
     async fn next(&mut self) -> Arrival {
         loop {
+            if self.has_restarted {
+                return Err(CompactedError::new_err("the watch has lost changes; start again from the current values"));
+            }
             if self.is_loading && !self.watch.is_loading() {
                 self.is_loading = false;
                 return Ok(self.held.take());
@@ -51,8 +57,8 @@ impl Reader {
                     (key.into(), value.map(Vec::from), version.0, expired)
                 }
                 Ok(WatchEvent::Restarted { .. }) => {
-                    let why = "the watch has fallen too far behind; start again from the current values";
-                    return Err(CompactedError::new_err(why));
+                    self.has_restarted = true;
+                    continue;
                 }
                 // The next call gets the error again.
                 Err(error) => return self.held.take().map(Some).ok_or_else(|| exception(error)),
@@ -75,6 +81,7 @@ struct State {
     reader: Option<Reader>,
     /// What that task has got, until a caller takes it.
     arrived: Option<Arrival>,
+    arrived_at: Option<Instant>,
     /// The cursor from before that, and the status.
     cursor: Option<Cursor>,
     is_current: bool,
@@ -92,7 +99,8 @@ impl State {
 
     fn look_at(&mut self, reader: &mut Reader) {
         self.cursor = reader.cursor();
-        self.is_current = !reader.is_loading && (!self.wants_status || reader.watch.status() == WatchStatus::Current);
+        let status = if self.wants_status { reader.watch.status() } else { reader.watch.known_status() };
+        self.is_current = !reader.is_loading && status == WatchStatus::Current;
     }
 }
 
@@ -128,21 +136,8 @@ impl Watch {
         (after, initial): (Option<&str>, bool),
         fail_after: Option<Duration>,
     ) -> PyResult<Watch> {
-        let count = client.view().partition_count;
-        // Before 0.7, the cursor of a hash tag had all partitions.
-        let has = |cursor: &Cursor, partitions: &mut dyn Iterator<Item = PartitionId>| {
-            cursor.positions.keys().copied().eq(partitions)
-        };
-        let is_prefix = matches!(target, WatchTarget::Prefix(_));
-        let fits = |cursor: &Cursor| {
-            has(cursor, &mut target.partitions(count)) || (is_prefix && has(cursor, &mut count.ids()))
-        };
         let from = match after {
-            // The library would watch a partition that the cursor lacks from now on, and so skip changes.
-            Some(text) => match parse_cursor(text).filter(fits) {
-                Some(cursor) => WatchFrom::After(cursor),
-                None => return Err(InvalidError::new_err("after: this is no cursor of a watch of these keys")),
-            },
+            Some(text) => WatchFrom::After(text.parse().map_err(exception)?),
             None if initial => WatchFrom::Current,
             None => WatchFrom::Now,
         };
@@ -153,7 +148,7 @@ impl Watch {
         if let Some(limit) = fail_after {
             watch = watch.fail_if_away_for(limit);
         }
-        let reader = Some(Reader { is_loading: watch.is_loading(), watch, held: None });
+        let reader = Some(Reader { is_loading: watch.is_loading(), watch, held: None, has_restarted: false });
         let state = Arc::new(Mutex::new(State { reader, ..State::default() }));
         Ok(Watch(Unforked::new(Watching { state, news: watch::Sender::default(), runtime: Handle::current() })))
     }
@@ -169,7 +164,7 @@ async fn wait_with(mut reader: Reader, state: Arc<Mutex<State>>, news: watch::Se
     };
     let mut state = lock(&state);
     if !state.is_closed {
-        (state.reader, state.arrived) = (Some(reader), Some(arrived));
+        (state.reader, state.arrived, state.arrived_at) = (Some(reader), Some(arrived), Some(Instant::now()));
     }
     news.send_replace(());
 }
@@ -207,14 +202,17 @@ impl Watch {
         let mut state = lock(&self.0.get()?.state);
         state.wants_status = true;
         let is_current = |reader: &mut Reader| !reader.is_loading && reader.watch.status() == WatchStatus::Current;
-        Ok(state.reader.as_mut().map(is_current).unwrap_or(state.is_current))
+        // An event that the task has taken may be one that the watch had lacked.
+        let is_recent = state.is_current && state.arrived_at.is_some_and(|at| at.elapsed() < UNTAKEN_MAX);
+        let lacks_event = matches!(state.arrived, Some(Ok(Some(_)))) && !is_recent;
+        Ok(state.reader.as_mut().map(is_current).unwrap_or(state.is_current) && !lacks_event)
     }
 
     /// `None` while initial values are left.
     fn cursor(&self) -> PyResult<Option<String>> {
         let mut state = lock(&self.0.get()?.state);
         let cursor = state.idle_reader().map(|reader| reader.cursor()).unwrap_or_else(|| state.cursor.clone());
-        Ok(cursor.as_ref().map(cursor_text))
+        Ok(cursor.as_ref().map(Cursor::to_string))
     }
 
     /// Ends all waits.

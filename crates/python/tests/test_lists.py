@@ -46,15 +46,14 @@ def test_a_watch_continues_a_list(db, prefix):
         assert watch.next(10).key == prefix + b"b"
 
 
-def test_the_cursor_of_a_tag_resumes_with_all_partitions_too(db, tag):
-    """Version 0.6 gave it so."""
-    cursor = db.list(tag[1:]).cursor
+def test_a_cursor_resumes_a_part_of_its_keys_and_no_others(db, tag):
+    cursor = db.list(tag[:2]).cursor
     db.put(tag + b"a", "")
     with db.watch(prefix=tag, after=cursor) as watch:
         assert watch.next(10).key == tag + b"a"
-        assert "," in cursor and "," not in watch.cursor
-    with pytest.raises(ringleader.InvalidError, match="no cursor"):
-        db.watch(prefix=tag[1:], after=watch.cursor).next(1)
+    for prefix, after in (tag[:2], watch.cursor), (tag[1:], cursor):
+        with pytest.raises(ringleader.InvalidError, match="not for these keys"):
+            db.watch(prefix=prefix, after=after).next(1)
 
 
 def test_a_transaction_lists_its_own_writes_before_the_limit(db, tag):

@@ -26,6 +26,35 @@ def test_the_cursor_comes_with_the_last_initial_value(db, key, count):
         assert next(watch).key == key + b"/new"
 
 
+def test_a_stored_cursor_resumes_and_a_missing_one_loads(db, key):
+    for number in range(3):
+        db.put(key + b"/%d" % number, "old")
+    with db.watch(prefix=key, initial=True, after=None) as watch:
+        next(watch)
+    assert watch.cursor is None
+    with pytest.raises(ringleader.InvalidError, match="initial=True"):
+        db.watch(prefix=key, after=watch.cursor)
+    with db.watch(prefix=key, initial=True, after=watch.cursor) as watch:
+        assert len(list(watch.initial_events())) == 3
+    with db.watch(prefix=key, initial=False, after=None) as from_now:
+        db.put(key + b"/new", "new")
+        assert next(from_now).value == b"new"
+    with db.watch(prefix=key, initial=True, after=watch.cursor) as watch:
+        assert list(watch.initial_events()) == []
+        assert next(watch).value == b"new"
+
+
+def test_a_resumed_watch_is_current_once_it_has_caught_up(db, key):
+    cursor = db.list(key).cursor
+    db.put(key, "missed")
+    with db.watch(prefix=key, after=cursor) as watch:
+        while not watch.is_current and not (event := watch.next(0)):
+            pass
+        assert event.value == b"missed"
+    with db.watch(prefix=key, after=watch.cursor) as unread:
+        until(lambda: unread.is_current)
+
+
 def test_a_watch_tells_of_an_outage_and_fails_only_if_it_is_asked_to(tmp_path):
     with playground(tmp_path, 15800, "--leaders", "1") as cluster, ringleader.Client(cluster.leaders) as db:
         with db.watch(prefix="s/") as patient, db.watch("s/a", fail_after=2) as strict:

@@ -10,7 +10,7 @@
 
 use crate::replica::{Replica, Role};
 use bytes::Bytes;
-use types::{Batch, Change, ErrorCode, Expiry, Lifetime, RecordKind, Seq};
+use types::{Batch, BootId, Change, ErrorCode, Expiry, Lifetime, RecordKind, Seq};
 
 /// A change of a client's key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,6 +46,8 @@ pub enum FeedError {
     Compacted(Seq),
     /// The watcher claims to have seen more than is committed. Contains the last committed entry.
     Beyond(Seq),
+    /// The watcher's position is of [another history](Replica::continues). Contains this primary's boot ID.
+    Diverged(BootId),
 }
 
 /// The changes of clients' keys among those of an entry.

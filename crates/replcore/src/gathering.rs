@@ -6,7 +6,7 @@
 use crate::effect::Answer;
 use crate::primary::pages::ITEM_BYTES;
 use types::limits::RANGE_ANSWER_BYTES;
-use types::{Page, PartitionId, RangePart, RangePurpose, Seq};
+use types::{Page, PartitionId, RangePart, RangePurpose};
 
 /// An answer that is not complete yet. `Refusal` is how the driver describes an error.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl<Refusal> Gathering<Refusal> {
             Ok(Answer::Page(page)) => self.add_page(RangePart::new(partition, page)),
             // A check that fails is the only other answer.
             Ok(_) => {
-                let mut part = RangePart::new(partition, Page { items: Vec::new(), at: Seq(0), resume: None });
+                let mut part = RangePart::new(partition, Page::default());
                 part.has_changed = true;
                 self.parts.push(part);
             }
@@ -69,8 +69,9 @@ mod tests {
     use types::PageItem;
 
     fn page(value_bytes: usize) -> Result<Answer, &'static str> {
-        let item = PageItem { name: "k".into(), seq: Seq(1), value: Some(vec![0; value_bytes].into()), lifetime: None };
-        Ok(Answer::Page(Page { items: vec![item], at: Seq(1), resume: None }))
+        let item =
+            PageItem { name: "k".into(), seq: types::Seq(1), value: Some(vec![0; value_bytes].into()), lifetime: None };
+        Ok(Answer::Page(Page { items: vec![item], ..Page::default() }))
     }
 
     fn gathered(answers: Vec<Result<Answer, &'static str>>) -> Result<Vec<u32>, &'static str> {

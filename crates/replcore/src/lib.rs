@@ -18,7 +18,7 @@
 //! **A takeover** makes sure that the next primary knows all committed entries. It asks the other replicas to *seal*
 //! their logs: to promise that they will no longer obey earlier terms, and to tell where their logs end. Among the logs
 //! of a majority, the most advanced one contains every committed entry. The new primary adopts that log and appends an
-//! empty entry of its own term. Once that is committed, it serves clients. The old primary can do no harm: to commit a
+//! entry of its own term. Once that is committed, it serves clients. The old primary can do no harm: to commit a
 //! write or to confirm a read, it needs a replica that has promised to refuse it.
 //!
 //! **A read** returns committed data only, and never from a deposed primary: before it answers, the primary asks a
@@ -62,6 +62,7 @@
 //! - Snapshots for a new primary. If it lacks trimmed entries, it asks the viewleaders to choose a replica that has
 //!   them.
 
+mod boots;
 mod change_feed;
 mod delays;
 mod early_messages;

@@ -12,7 +12,7 @@ use crate::transaction_message::{TransactionBody, TransactionMessage};
 use crate::wal_record::{Membership, PersistRecord, ReplicaMeta};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use types::{AttemptId, Configuration, EntryId, Epoch, Generation, NodeId, PartitionId, Seq, Term};
+use types::{AttemptId, BootId, Configuration, EntryId, Epoch, Generation, NodeId, PartitionId, Seq, Term};
 
 /// A node's replica of a partition, without its role.
 #[derive(Clone, Hash, Debug)]
@@ -37,6 +37,8 @@ pub(crate) struct LocalReplica {
     pub(crate) deleted_generations: BTreeSet<Generation>,
     /// How many snapshots this node has begun to send since its start.
     pub(crate) snapshots_begun: u64,
+    /// The boot ID of this start, if the protocol level allows to record it.
+    pub(crate) own_boot: Option<BootId>,
 }
 
 impl LocalReplica {

@@ -17,7 +17,7 @@ use crate::remembered_requests::RememberedRequests;
 use crate::state::{State, StateDamaged};
 use crate::wal_record::{MalformedRecord, ReplicaMeta};
 use bytes::Bytes;
-use types::{Batch, Entry, EntryId, Generation, ListedRange, Record, RecordKey, RecordKind, Seq};
+use types::{Batch, BootId, Entry, EntryId, Generation, ListedRange, Page, Record, RecordKey, RecordKind, Seq};
 
 /// See [`handed_out`].
 const COPIED_BYTES_MAX: usize = 512;
@@ -43,6 +43,8 @@ pub(crate) struct PartitionData {
     pub(crate) checkpointed: Seq,
     /// See [`ReplicaMeta::settled`].
     pub(crate) settled: Seq,
+    /// The boot ID of the last term that this replica has begun as the primary.
+    pub(crate) boot: BootId,
 }
 
 impl PartitionData {
@@ -64,6 +66,7 @@ impl PartitionData {
             applying: None,
             checkpointed: meta.trim.seq,
             settled: meta.settled,
+            boot: BootId::UNKNOWN,
         };
         let end = data.log.last().seq;
         for entry in data.log.range(applied.seq.next(), end, usize::MAX) {
@@ -93,6 +96,7 @@ impl PartitionData {
             applying: None,
             checkpointed: start.seq,
             settled,
+            boot: BootId::UNKNOWN,
         }
     }
 
@@ -165,6 +169,11 @@ impl PartitionData {
             Some(version) => Ok(version.value.is_some().then_some(version.seq)),
             None => state.version(self.generation, key),
         }
+    }
+
+    /// A page that only tells the position.
+    pub(crate) fn empty_page(&self, resume: Option<Bytes>) -> Page {
+        Page { items: Vec::new(), at: self.committed, boot: self.boot, resume }
     }
 
     /// The first entry up to `through` that changes a key of a range after it was listed. If the entries since then are not all

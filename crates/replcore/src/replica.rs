@@ -9,6 +9,7 @@
 //! `membership.rs` changes the role, `follower.rs` answers a primary, and `change_feed.rs` shows watchers what was
 //! committed.
 
+use crate::boots;
 use crate::delays::Delays;
 use crate::early_messages::EarlyMessages;
 use crate::effect::{Answer, Apply, Effect, PersistIndex, RequestHandle};
@@ -105,6 +106,7 @@ impl Replica {
             highest_generation: meta.highest_generation.max(meta.generation),
             deleted_generations: BTreeSet::new(),
             snapshots_begun: 0,
+            own_boot: None,
         };
         Ok(Replica {
             local,
@@ -120,7 +122,7 @@ impl Replica {
     pub fn step(&mut self, event: Event, state: &dyn State, effects: &mut Vec<Effect>) {
         self.local.outbox.swap_effects(effects);
         let (request, is_flush) = (event.request(), matches!(event, Event::Flush));
-        if self.handle(event, state).is_err() {
+        if self.handle(event, state).and_then(|()| self.start_term(state)).is_err() {
             self.go_out_of_service();
             // The request that has found the damage is the only one without an answer.
             request.into_iter().for_each(|handle| self.refuse(handle));
@@ -221,10 +223,7 @@ impl Replica {
             }
             answer => match &mut self.role {
                 Role::TakingOver(takeover) if takeover.term() == term => {
-                    let is_complete = takeover.on_answer(&mut self.local, from, answer);
-                    if is_complete {
-                        self.start_term();
-                    }
+                    takeover.on_answer(&mut self.local, from, answer);
                 }
                 Role::Primary(primary) if primary.term() == term => primary.on_answer(&mut self.local, from, &answer),
                 _ => {}
@@ -251,18 +250,20 @@ impl Replica {
 
     /// The promise of this node's own takeover is on disk.
     pub(crate) fn on_own_promise_persisted(&mut self, term: Term) {
-        if let Role::TakingOver(takeover) = &mut self.role
-            && takeover.on_own_promise(&mut self.local, term)
-        {
-            self.start_term();
+        if let Role::TakingOver(takeover) = &mut self.role {
+            takeover.on_own_promise(&mut self.local, term);
         }
     }
 
-    fn start_term(&mut self) {
-        if let Role::TakingOver(takeover) = &self.role {
-            let term = takeover.term();
-            self.role = Role::Primary(Box::new(Primary::start(&mut self.local, term)));
+    /// Begins the term if the last event has completed the takeover.
+    fn start_term(&mut self, state: &dyn State) -> Result<(), StateDamaged> {
+        if let Role::TakingOver(takeover) = &self.role
+            && takeover.is_complete()
+        {
+            let first = boots::first_entry(&mut self.local.data, self.local.own_boot, state)?;
+            self.role = Role::Primary(Box::new(Primary::start(&mut self.local, takeover.term(), first)));
         }
+        Ok(())
     }
 
     // ------------------------------------------------------------------------------------------ disk, state, time
@@ -319,10 +320,8 @@ impl Replica {
         if is_unnoted && self.ticks.is_multiple_of(self.local.settings.stuck_ticks) {
             self.local.outbox.push(Effect::ReportDamaged);
         }
-        if let Role::TakingOver(takeover) = &mut self.role
-            && takeover.on_tick(&mut self.local, delays)
-        {
-            self.start_term();
+        if let Role::TakingOver(takeover) = &mut self.role {
+            takeover.on_tick(&mut self.local, delays);
         }
         if let Role::Primary(primary) = &mut self.role {
             primary.on_tick(&mut self.local, delays);

@@ -18,6 +18,7 @@ pub(crate) struct Takeover {
     sealed: BTreeMap<NodeId, (EntryId, Seq)>,
     /// This node's own promise is on disk.
     has_sealed: bool,
+    is_complete: bool,
     fetch: Option<Fetch>,
     /// Time since the beginning, or since the last entries that were fetched.
     ticks: u32,
@@ -49,7 +50,6 @@ fn members_to_seal(configuration: &Configuration) -> &[NodeId] {
     if configuration.prior.is_empty() { &configuration.replicas } else { &configuration.prior }
 }
 
-/// The methods that return a `bool` tell whether the takeover is complete.
 impl Takeover {
     /// Begins the takeover of the promised term.
     pub(crate) fn begin(local: &mut LocalReplica, term: Term) -> Takeover {
@@ -58,6 +58,7 @@ impl Takeover {
             term,
             sealed: BTreeMap::new(),
             has_sealed: false,
+            is_complete: false,
             fetch: None,
             ticks: 0,
             patience: Patience::default(),
@@ -70,6 +71,10 @@ impl Takeover {
         self.term
     }
 
+    pub(crate) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
     fn ask_for_seals(&self, local: &mut LocalReplica) {
         let Some(configuration) = &local.configuration else { return };
         let members = members_to_seal(configuration).iter();
@@ -79,35 +84,37 @@ impl Takeover {
     }
 
     /// The own promise of this term is on disk.
-    pub(crate) fn on_own_promise(&mut self, local: &mut LocalReplica, term: Term) -> bool {
+    pub(crate) fn on_own_promise(&mut self, local: &mut LocalReplica, term: Term) {
         self.has_sealed |= self.term == term;
-        self.term == term && self.try_adopt(local)
+        if self.term == term {
+            self.try_adopt(local);
+        }
     }
 
     /// Another replica answers a question of this takeover.
-    pub(crate) fn on_answer(&mut self, local: &mut LocalReplica, from: NodeId, answer: Body) -> bool {
+    pub(crate) fn on_answer(&mut self, local: &mut LocalReplica, from: NodeId, answer: Body) {
         match answer {
             Body::Sealed { last, committed } => self.on_sealed(local, from, last, committed),
             Body::Fetched { prev, entries, last } => self.on_fetched(local, from, prev, entries, last),
-            _ => false,
+            _ => {}
         }
     }
 
-    fn on_sealed(&mut self, local: &mut LocalReplica, from: NodeId, last: EntryId, committed: Seq) -> bool {
+    fn on_sealed(&mut self, local: &mut LocalReplica, from: NodeId, last: EntryId, committed: Seq) {
         if !local.configuration.as_ref().is_some_and(|it| members_to_seal(it).contains(&from)) {
-            return false;
+            return;
         }
         self.sealed.insert(from, (last, committed));
-        self.try_adopt(local)
+        self.try_adopt(local);
     }
 
     /// P15 (adopting the log): the most advanced log of a sealed majority contains every committed entry.
-    fn try_adopt(&mut self, local: &mut LocalReplica) -> bool {
-        let Some(configuration) = &local.configuration else { return false };
+    fn try_adopt(&mut self, local: &mut LocalReplica) {
+        let Some(configuration) = &local.configuration else { return };
         let members = members_to_seal(configuration);
         let sealed = self.sealed.len() + usize::from(self.has_sealed && members.contains(&local.node_id));
         if self.fetch.is_some() || !self.has_sealed || sealed < Configuration::majority_of(members) {
-            return false;
+            return;
         }
         let most_advanced = self.sealed.iter().map(|(node, (last, _))| (*last, *node)).max();
         if let Some((last, from)) = most_advanced
@@ -119,12 +126,12 @@ impl Takeover {
             self.fetch =
                 Some(Fetch { from, last, after, silent_ticks: 0, repeat_ticks, repeated: 0, is_trimmed: false });
             local.outbox.send(from, self.term, Body::Fetch { after, last });
-            return false;
+            return;
         }
         // The other members' `committed` may be used only now that this log contains their committed entries.
         let committed = self.sealed.values().map(|(_, committed)| *committed).max().unwrap_or_default();
         local.data.commit_through(committed);
-        true
+        self.is_complete = true;
     }
 
     fn on_fetched(
@@ -134,22 +141,22 @@ impl Takeover {
         prev: EntryId,
         entries: Vec<Entry>,
         last: EntryId,
-    ) -> bool {
+    ) {
         // P15 (adopting the log): use only entries of the log that was sealed.
         let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.from == from && fetch.last == last) else {
-            return false;
+            return;
         };
         if prev.seq > fetch.after && !local.data.log.contains(prev) {
             // P19 (failover): the missing entries are trimmed there, so that replica should become the primary.
             fetch.is_trimmed = true;
             let (term, unreachable) = (self.term, Vec::new());
             local.outbox.push(Effect::ReportStuck { term, unreachable, holder: Some(from), waited_ticks: 0 });
-            return false;
+            return;
         }
         let end = Seq(prev.seq.0 + entries.len() as u64);
         let is_news = end > fetch.after && entries.last().is_some_and(|entry| entry.id <= last);
         if !is_news || !local.accept(entries) {
-            return false;
+            return;
         }
         // P59 (known cures): another primary would not have the entries any sooner.
         self.ticks = 0;
@@ -157,14 +164,14 @@ impl Takeover {
             fetch.after = end;
             (fetch.silent_ticks, fetch.repeated) = (0, 0);
             local.outbox.send(from, self.term, Body::Fetch { after: end, last });
-            return false;
+            return;
         }
         self.fetch = None;
         if local.data.log.last() != last {
             // This is not the log that was sealed. Ask that member to seal again.
             self.sealed.remove(&from);
         }
-        self.try_adopt(local)
+        self.try_adopt(local);
     }
 
     /// What was sent over the old stream may be lost.
@@ -182,7 +189,7 @@ impl Takeover {
         }
     }
 
-    pub(crate) fn on_tick(&mut self, local: &mut LocalReplica, delays: &Delays) -> bool {
+    pub(crate) fn on_tick(&mut self, local: &mut LocalReplica, delays: &Delays) {
         self.ticks += 1;
         let awaited = Vec::from_iter(self.awaited(local));
         if self.patience.is_over(self.ticks, awaited.into_iter(), delays, &local.settings) {
@@ -207,8 +214,8 @@ impl Takeover {
         let repeats = self.ticks.is_multiple_of(local.settings.resend_ticks);
         if repeats {
             self.ask_for_seals(local);
+            self.try_adopt(local);
         }
-        repeats && self.try_adopt(local)
     }
 
     /// The members that owe an answer.

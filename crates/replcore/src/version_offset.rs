@@ -5,7 +5,7 @@
 use crate::change_feed::{CommittedChanges, FeedError};
 use crate::effect::{Answer, KeyVersion};
 use crate::replica::Replica;
-use types::{Condition, OperationResult, Seq, Transaction, TransactionOperation};
+use types::{BootId, Condition, OperationResult, Seq, Transaction, TransactionOperation};
 
 /// The same for all partitions of a cluster. It is 0 unless a backup was restored there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -73,10 +73,15 @@ impl VersionOffset {
         let mut fed = replica.committed_after(Seq(after), bytes_max).map_err(|error| match error {
             FeedError::Compacted(oldest) => FeedError::Compacted(self.shown(oldest)),
             FeedError::Beyond(end) => FeedError::Beyond(self.shown(end)),
-            FeedError::Refused(_) => error,
+            FeedError::Refused(_) | FeedError::Diverged(_) => error,
         })?;
         fed.changes.iter_mut().for_each(|change| change.seq = self.shown(change.seq));
         Ok(CommittedChanges { through: self.shown(fed.through), ..fed })
+    }
+
+    /// [`Replica::continues`] in the numbers of clients.
+    pub fn continues(self, replica: &Replica, position: Seq, boot: BootId) -> bool {
+        replica.continues(self.take_position(position), boot)
     }
 
     /// [`Replica::serves_through`] in the numbers of clients.

@@ -66,6 +66,24 @@ counter!(
     /// A random number drawn at each start. It distinguishes two processes that run on copies of one data directory.
     BootNonce, "b"
 );
+
+/// P84 (cursors know their history): the start of a node that has reported a position as its primary. Positions repeat after a loss
+/// of data, but not with the same boot ID. It is short, because a cursor may have hundreds.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct BootId(pub u32);
+
+impl BootId {
+    /// The node or the cursor doesn't tell. It fits any history.
+    pub const UNKNOWN: BootId = BootId(0);
+    /// Stands for all primaries before the first one that has recorded its boot ID.
+    pub const UNRECORDED: BootId = BootId(1);
+
+    /// The ID of the start that has drawn this nonce.
+    pub fn of(nonce: BootNonce) -> BootId {
+        BootId((nonce.0 as u32).max(BootId::UNRECORDED.0 + 1))
+    }
+}
+
 counter!(
     /// One life of a partition's data on a node. P4 (removed replicas): deleting one generation never touches a later
     /// one.

@@ -74,8 +74,8 @@ pub use error::ErrorCode;
 pub use excerpt::Excerpt;
 pub use expiry::{Expiry, Lifetime};
 pub use ids::{
-    BootNonce, ClusterId, DirectoryKey, Epoch, FencingToken, Generation, Incarnation, LeaseId, NodeId, PartitionId,
-    Seq, Term,
+    BootId, BootNonce, ClusterId, DirectoryKey, Epoch, FencingToken, Generation, Incarnation, LeaseId, NodeId,
+    PartitionId, Seq, Term,
 };
 pub use log_mark::LogMark;
 pub use operation::{Configure, Operation};

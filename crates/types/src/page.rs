@@ -1,7 +1,7 @@
 //! Pages of records, in the order of their names: the query and its result.
 
 use crate::expiry::Lifetime;
-use crate::ids::Seq;
+use crate::ids::{BootId, Seq};
 use crate::namespaces;
 use crate::record::RecordKind;
 use bytes::Bytes;
@@ -34,12 +34,14 @@ impl PageQuery {
 }
 
 /// Records of one partition in the order of their names, all read at the same instant.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Page {
     /// The selected records.
     pub items: Vec<PageItem>,
     /// The last entry that the page reflects.
     pub at: Seq,
+    /// That of the primary. A watch that begins at `at` needs it.
+    pub boot: BootId,
     /// Where the next page starts (after this name), or `None` if this is the last page.
     pub resume: Option<Bytes>,
 }

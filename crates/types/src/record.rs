@@ -22,17 +22,20 @@ pub enum RecordKind {
     Fence = 16,
     /// The lifetime of the key of this name, as an [`Expiry`](crate::Expiry).
     Expiry = 24,
+    /// P84 (cursors know their history): the boot IDs of the last two primaries, in one record without a name.
+    Boot = 32,
 }
 
 impl RecordKind {
     /// Every kind, in ascending order.
-    pub const ALL: [RecordKind; 6] = [
+    pub const ALL: [RecordKind; 7] = [
         RecordKind::User,
         RecordKind::Requests,
         RecordKind::Prepared,
         RecordKind::Decision,
         RecordKind::Fence,
         RecordKind::Expiry,
+        RecordKind::Boot,
     ];
 
     /// The kind with this number, if there is one.

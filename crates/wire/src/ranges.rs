@@ -131,7 +131,13 @@ impl From<Page> for v1::Page {
             v1::Item { key, version, value_left_out, value: value.unwrap_or_default(), ttl_ms, lease }
         };
         let items = page.items.into_iter().map(item).collect();
-        v1::Page { items, at: page.at.0, more: page.resume.is_some(), resume: page.resume.unwrap_or_default() }
+        v1::Page {
+            items,
+            at: page.at.0,
+            boot: page.boot.0,
+            more: page.resume.is_some(),
+            resume: page.resume.unwrap_or_default(),
+        }
     }
 }
 
@@ -143,6 +149,11 @@ impl From<v1::Page> for Page {
             value: (!item.value_left_out).then_some(item.value),
             lifetime: lifetime_from_wire(item.ttl_ms, item.lease),
         });
-        Page { items: items.collect(), at: Seq(page.at), resume: page.more.then_some(page.resume) }
+        Page {
+            items: items.collect(),
+            at: Seq(page.at),
+            boot: types::BootId(page.boot),
+            resume: page.more.then_some(page.resume),
+        }
     }
 }

@@ -34,13 +34,15 @@ pub enum Story {
     Outage,
     /// Programs list and change groups of keys, while one server at a time fails or is cut from them.
     Lists,
+    /// Programs leave their watches unread, or resume them later, while one server at a time fails.
+    Breaks,
 }
 
 impl Story {
     pub fn of_seed(seed: u64) -> Story {
-        use Story::{Crowd, Cuts, Failovers, Lines, Lists, Return, Storm};
+        use Story::{Breaks, Crowd, Cuts, Failovers, Lines, Lists, Return, Storm};
         const TURNS: [Story; 10] = [Cuts, Failovers, Storm, Lines, Crowd, Lists, Lists, Storm, Lines, Return];
-        TURNS[(seed % TURNS.len() as u64) as usize]
+        if seed % 20 == 18 { Breaks } else { TURNS[(seed % TURNS.len() as u64) as usize] }
     }
 }
 
@@ -93,6 +95,7 @@ impl Stage {
             Story::Failovers => Box::pin(self.everyday(&judge, &[FAILOVERS])).await?,
             Story::Storm => Box::pin(self.everyday(&judge, &[&[CUTS, FAILOVERS].concat(), OUTAGES])).await?,
             Story::Lists => Box::pin(self.lists(&judge)).await?,
+            Story::Breaks => Box::pin(self.breaks(&judge)).await?,
             Story::Crowd => self.crowd(1100 + self.weather.world.below(400)).await?,
             Story::Throng => self.crowd(10_000).await?,
             Story::Lines => Box::pin(self.lines(&judge)).await?,
@@ -202,6 +205,21 @@ impl Stage {
             })
         });
         tokio::join!(weather, join_all(programs), watches::read_slowly(&processes[1]));
+        Some(())
+    }
+
+    async fn breaks(&mut self, judge: &Process) -> Option<()> {
+        let line = Line { delay: self.weather.world.between_ms(0, 40), bytes_per_second: None };
+        let process = self.start("far", line, false).await?;
+        let weather = async {
+            // The watches load first.
+            sleep(ms(2000)).await;
+            self.weather.clone().until(Instant::now() + WEATHER_TIME, FAILOVERS).await;
+            self.ledger.close();
+        };
+        let watchers = ["service/", "service/judge/"].into_iter().flat_map(|prefix| [(prefix, false), (prefix, true)]);
+        let watchers = watchers.map(|(prefix, resumes)| watches::take_breaks(&process, prefix, resumes));
+        tokio::join!(weather, keys::read_own_writes(judge), watches::write_bursts(judge), join_all(watchers));
         Some(())
     }
 

@@ -64,3 +64,8 @@ fn a_client_returns_to_the_direct_ways_and_loses_no_answer() {
 fn lists_show_one_instant_and_transactions_see_no_phantoms() {
     holds(Story::Lists, 5, "seats");
 }
+
+#[test]
+fn watches_that_were_paused_or_resumed_catch_up_before_they_are_current() {
+    holds(Story::Breaks, 0, "breaks of watchers");
+}

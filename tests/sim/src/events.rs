@@ -67,7 +67,7 @@ pub(crate) enum WorldEvent {
         partition: PartitionId,
         number: u64,
         after: Seq,
-        fed: Result<CommittedChanges, FeedError>,
+        fed: Result<(CommittedChanges, types::BootId), FeedError>,
     },
     Reader(usize),
     Client {
@@ -417,4 +417,5 @@ pub(crate) struct Subscription {
     pub(crate) number: u64,
     pub(crate) partition: PartitionId,
     pub(crate) after: Seq,
+    pub(crate) boot: types::BootId,
 }

@@ -58,6 +58,7 @@ struct PendingScan {
 #[derive(Clone, Debug, Default)]
 struct WatchedPartition {
     cursor: Option<Seq>,
+    boot: types::BootId,
     subscription: u64,
     /// The watcher response something since its last check.
     alive: bool,
@@ -251,7 +252,9 @@ impl Reader {
                 // The number of the request says which partition it is about: see `look`.
                 let partitions = watched.len() as u64;
                 let place = (number % partitions) as usize;
-                watched[place].cursor.get_or_insert(page.at);
+                if watched[place].cursor.is_none() {
+                    (watched[place].cursor, watched[place].boot) = (Some(page.at), page.boot);
+                }
                 self.subscribe(ctx, place);
             }
             ReaderKind::Scanner(_) | ReaderKind::Expirer | ReaderKind::Lister(_) => {}
@@ -296,7 +299,8 @@ impl Reader {
         let ReaderKind::Watcher(watched) = &mut self.kind else { return };
         let Some(after) = watched[place].cursor else { return };
         watched[place].subscription += 1;
-        let subscription = Subscription { watcher, number: watched[place].subscription, partition, after };
+        let (number, boot) = (watched[place].subscription, watched[place].boot);
+        let subscription = Subscription { watcher, number, partition, after, boot };
         ctx.send(Endpoint::Clients, Endpoint::Node(node), WorldEvent::Subscribe { node, subscription });
     }
 
@@ -306,7 +310,7 @@ impl Reader {
         partition: PartitionId,
         number: u64,
         after: Seq,
-        fed: &Result<CommittedChanges, FeedError>,
+        fed: &Result<(CommittedChanges, types::BootId), FeedError>,
     ) {
         let ReaderKind::Watcher(watched) = &mut self.kind else { return };
         let watched = &mut watched[partition.0 as usize];
@@ -314,17 +318,17 @@ impl Reader {
             return; // late, duplicated, or after a message that was lost
         }
         match fed {
-            Ok(fed) => {
+            Ok((fed, boot)) => {
                 ctx.counts.fed += fed.changes.len() as u64;
                 ctx.invariants.fed(partition, after, fed);
-                watched.cursor = Some(fed.through);
+                (watched.cursor, watched.boot) = (Some(fed.through), *boot);
                 watched.alive = true;
             }
             Err(FeedError::Compacted(_)) => {
                 ctx.counts.compacted += 1;
                 watched.cursor = None;
             }
-            Err(FeedError::Refused(_) | FeedError::Beyond(_)) => {}
+            Err(FeedError::Refused(_) | FeedError::Beyond(_) | FeedError::Diverged(_)) => {}
         }
     }
 }

@@ -134,8 +134,8 @@ impl Client {
                 return Err(Failed::Now(format!("{partition} has no primary, or has just got another one")));
             }
         }
-        let positions = positions.into_iter().map(|(partition, (_, _, seq))| (partition, seq)).collect();
-        Ok((Cursor { positions }, at))
+        let positions = positions.into_iter().map(|(partition, (_, _, seq))| (partition, seq));
+        Ok((Cursor::at(positions), at))
     }
 
     fn primaries(&self, view: &View) -> Result<Vec<Primary>, Failed> {

@@ -8,14 +8,14 @@ use crate::error::Error;
 use crate::keys::client::Client;
 use crate::keys::ranges::share_of;
 use crate::keys::scan::ScanItem;
-use crate::keys::watch::Cursor;
+use crate::keys::watch::{Cursor, LogPosition, WatchTarget};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use types::limits::{LIST_BYTES_MAX, LIST_KEYS_MAX, PAGE_RECORDS_MAX, VALUE_BYTES_MAX};
-use types::{ErrorCode, KeyRange, PageItem, PartitionId, RangePart, RangePurpose, RangeQuery, Seq};
+use types::{ErrorCode, KeyRange, PageItem, PartitionId, RangePart, RangePurpose, RangeQuery};
 use wire::Backoff;
 
 /// What the pages of all partitions may have together. A value that doesn't fit into its page is read only if it is in the list.
@@ -122,7 +122,7 @@ struct Reading<'a> {
     /// The partitions that may have more keys, each after this name.
     unfinished: BTreeMap<PartitionId, Bytes>,
     /// Those of the first pages.
-    positions: BTreeMap<PartitionId, Seq>,
+    positions: BTreeMap<PartitionId, LogPosition>,
     reads: usize,
 }
 
@@ -130,7 +130,7 @@ impl Reading<'_> {
     fn add(&mut self, parts: Vec<RangePart>) {
         for RangePart { partition, page, .. } in parts {
             self.reads += 1;
-            self.positions.entry(partition).or_insert(page.at);
+            self.positions.entry(partition).or_insert(LogPosition { seq: page.at, boot: page.boot });
             self.unfinished.extend(page.resume.map(|resume| (partition, resume)));
             self.items.extend(page.items);
         }
@@ -217,12 +217,15 @@ impl Client {
         let Some(items) = self.with_long_values(items, query.names_only, bytes).await? else { return Ok(None) };
         if reads > 1 && wanted > 0 {
             let range = deciding_range(query, items.last().map(|item| &item.key), items.len() == wanted);
-            let checks = self.read_from(&RangeQuery::new(range, RangePurpose::Check), positions.clone()).await?;
+            let seqs = positions.iter().map(|(id, position)| (*id, position.seq)).collect();
+            let checks = self.read_from(&RangeQuery::new(range, RangePurpose::Check), seqs).await?;
             if checks.iter().any(|check| check.has_changed) {
                 return Ok(None);
             }
         }
-        Ok(Some(Listing { items, cursor: Cursor { positions } }))
+        let mut cursor = Cursor::new(self.view().cluster, &WatchTarget::Prefix(query.range.prefix.clone()));
+        cursor.extend(positions);
+        Ok(Some(Listing { items, cursor }))
     }
 
     /// Reads the values that did not fit into their pages. `None` if one of them has changed.

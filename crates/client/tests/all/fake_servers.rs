@@ -382,7 +382,7 @@ impl v1::kv_server::Kv for FakeNode {
                         let Ok(Some(request)) = request else { return };
                         for asked in request.subscriptions {
                             subscribed.send(asked).ok();
-                            let v1::Subscription { number: subscription, partition, after } = asked;
+                            let v1::Subscription { number: subscription, partition, after, .. } = asked;
                             let part = v1::WatchPart { subscription, partition, after, through: after, ..Default::default() };
                             parts.extend(vec![part; REPETITIONS]);
                         }

@@ -19,7 +19,7 @@ fn answers() -> Vec<Option<Answer>> {
     let absent =
         || v1::CollectedKey { found: Some(v1::collected_key::Found::Absent(v1::Absence { since: Some(u64::MAX) })) };
     let item = |key: &'static str| v1::Item { key: key.into(), version: u64::MAX, ..Default::default() };
-    let page = |items, more| v1::Page { items, at: u64::MAX, more, resume: Default::default() };
+    let page = |items, more| v1::Page { items, at: u64::MAX, more, ..Default::default() };
     vec![
         None,
         Some(Answer::Written(v1::Written { version: u64::MAX, replaced: true, durable_on: u32::MAX, term: u64::MAX })),

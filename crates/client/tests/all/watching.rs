@@ -25,7 +25,7 @@ async fn a_watch_follows_the_primary_even_if_events_never_stop() {
     let leader = viewleader(&views);
     let options = Options { timeout: TIMEOUT };
     let client = Client::connect(std::slice::from_ref(&leader.address), options).await.unwrap();
-    let cursor = Cursor { positions: [(PartitionId(0), Seq(5))].into() };
+    let cursor = Cursor::at([(PartitionId(0), Seq(5))]);
     let mut watch = client.watch(WatchTarget::Prefix("".into()), WatchFrom::After(cursor)).unwrap();
     // Without a caller that takes events, the watch would stop. No key ever changes here.
     let taking = tokio::spawn(async move { while watch.next().await.is_ok() {} });

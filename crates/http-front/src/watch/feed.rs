@@ -6,13 +6,13 @@
 use super::burst::Burst;
 use super::event_id::Watched;
 use bytes::Bytes;
-use client::{Client, Cursor, WatchEvent, WatchTarget};
+use client::{Client, Cursor, LogPosition, WatchEvent, WatchTarget};
 use dispatcher::feeds::{Audience, BURST_BYTES, Feed, Listeners, Seat, covers, names_of};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::Notify;
-use types::{PartitionCount, PartitionId, Seq};
+use types::{BootId, PartitionCount, PartitionId};
 
 /// Of changes that some listener has not read.
 const KEPT_BYTES_MAX: usize = 2 << 20;
@@ -24,14 +24,14 @@ pub(super) struct Changes {
     /// How many changes came before `kept`.
     dropped: usize,
     /// After all changes, in the partitions from `first` on.
-    positions: Arc<[Seq]>,
+    positions: Arc<[LogPosition]>,
     first: PartitionId,
     readers_with_unread: usize,
 }
 
 struct Change {
     key: WatchTarget,
-    entry: (PartitionId, Seq),
+    entry: (PartitionId, LogPosition),
     text: String,
 }
 
@@ -43,7 +43,7 @@ impl Change {
 
 pub(super) struct Reader {
     /// With the feed's positions before them.
-    unread: Option<(Range<usize>, Arc<[Seq]>)>,
+    unread: Option<(Range<usize>, Arc<[LogPosition]>)>,
     news: Arc<Notify>,
 }
 
@@ -72,7 +72,9 @@ impl Audience for Changes {
                 (unread.end, is_wanted) = (number + 1, true);
             });
             if is_wanted {
-                let (entry, text) = ((count.partition_of(key), *version), client::json::watch_event(event).to_string());
+                let partition = count.partition_of(key);
+                let position = LogPosition { seq: *version, ..cursor.position(partition).unwrap_or_default() };
+                let (entry, text) = ((partition, position), client::json::watch_event(event).to_string());
                 // A copy, because the key would keep the whole message that it arrived in.
                 let change = Change { key: WatchTarget::Key(Bytes::copy_from_slice(key)), entry, text };
                 self.kept_bytes += change.bytes();
@@ -80,7 +82,7 @@ impl Audience for Changes {
             }
         }
         self.first = cursor.positions.keys().next().copied().unwrap_or_default();
-        self.positions = cursor.positions.values().copied().collect();
+        self.positions = cursor.positions.keys().filter_map(|partition| cursor.position(*partition)).collect();
     }
 
     fn leave(&mut self, reader: Reader) {
@@ -126,7 +128,7 @@ impl Listener {
         feed: Arc<Feed<Changes>>,
         target: WatchTarget,
         watched: Watched,
-    ) -> Option<(Listener, Vec<Seq>)> {
+    ) -> Option<(Listener, Vec<LogPosition>)> {
         let news = Arc::new(Notify::new());
         let seat = feed.join(target.clone(), Reader { unread: None, news: news.clone() }).await.ok()?;
         let (offset, start) = seat.with(|changes, _| {
@@ -150,13 +152,21 @@ impl Listener {
     }
 
     /// Whether the feed has come as far as these positions.
-    pub(super) fn has_reached(&self, positions: &[Seq]) -> bool {
+    pub(super) fn has_reached(&self, positions: &[LogPosition]) -> bool {
         self.seat.with(|changes, _| is_through(&changes.positions[self.offset..], positions))
     }
 
+    /// P84 (cursors know their history): whether these positions are from the same primaries as those of the feed.
+    pub(super) fn has_same_boots(&self, positions: &[LogPosition]) -> bool {
+        let agree = |(one, other): (&LogPosition, &LogPosition)| {
+            one.boot == other.boot || [one.boot, other.boot].contains(&BootId::UNKNOWN)
+        };
+        self.seat.with(|changes, _| changes.positions[self.offset..].iter().zip(positions).all(agree))
+    }
+
     /// The unread changes after `positions`, which move on. They must not be before those of [`Listener::join`].
-    pub(super) fn take(&self, positions: &mut [Seq], bytes_max: usize) -> Result<Taken, Behind> {
-        let advance = |positions: &mut [Seq], to: &[Seq]| {
+    pub(super) fn take(&self, positions: &mut [LogPosition], bytes_max: usize) -> Result<Taken, Behind> {
+        let advance = |positions: &mut [LogPosition], to: &[LogPosition]| {
             positions.iter_mut().zip(&to[self.offset..]).for_each(|(at, to)| *at = (*at).max(*to));
         };
         self.seat.with(|changes, reader| {
@@ -167,14 +177,15 @@ impl Listener {
             };
             advance(positions, &before);
             let (mut taken, next) = changes.next_burst(&unread, &self.target)?;
-            taken.retain(|Change { entry: (partition, seq), .. }| *seq > positions[self.watched.index(*partition)]);
+            taken
+                .retain(|Change { entry: (partition, at), .. }| at.seq > positions[self.watched.index(*partition)].seq);
             let bytes = taken.iter().map(|change| change.text.len()).sum();
             if bytes > bytes_max {
                 return Ok(Taken::TooLarge(bytes));
             }
-            for Change { entry: (partition, seq), text, .. } in taken {
+            for Change { entry: (partition, at), text, .. } in taken {
                 burst.add(text);
-                positions[self.watched.index(*partition)] = *seq;
+                positions[self.watched.index(*partition)] = *at;
             }
             reader.unread = (next < unread.end).then_some((next..unread.end, before));
             if reader.unread.is_some() {
@@ -189,6 +200,6 @@ impl Listener {
 }
 
 /// Whether `positions` are at or after `goal` in every partition.
-pub(super) fn is_through(positions: &[Seq], goal: &[Seq]) -> bool {
-    positions.iter().zip(goal).all(|(at, goal)| at >= goal)
+pub(super) fn is_through(positions: &[LogPosition], goal: &[LogPosition]) -> bool {
+    positions.iter().zip(goal).all(|(at, goal)| at.seq >= goal.seq)
 }

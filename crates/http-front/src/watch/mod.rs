@@ -23,7 +23,7 @@ use axum::extract::{Extension, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use client::{Cursor, WatchTarget};
+use client::WatchTarget;
 use daemon::connections::ConnectionHandle;
 use daemon::gate::Principal;
 use event_id::Watched;
@@ -34,7 +34,6 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use types::View;
 use types::access::Action;
 use watcher::Watcher;
 
@@ -69,12 +68,6 @@ pub(super) async fn watch(
         return events(format!(": {}\nretry: {RETRY_MS}\n", response.status()).into());
     }
     response
-}
-
-/// The event ID with which a watch of the prefix begins at this cursor. `None` if the cursor lacks a partition.
-pub(super) fn id_of(prefix: Bytes, view: &View, cursor: &Cursor) -> Option<String> {
-    let watched = Watched::of(&WatchTarget::Prefix(prefix), view);
-    Some(watched.id(&watched.positions(cursor)?))
 }
 
 fn events(body: Body) -> Response {

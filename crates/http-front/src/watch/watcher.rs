@@ -9,7 +9,7 @@ use super::feed::{Behind, Changes, Listener, Taken, is_through};
 use crate::turns;
 use bytes::Bytes;
 use client::json::watch_event;
-use client::{Error, WatchEvent, WatchFrom, WatchTarget};
+use client::{Error, LogPosition, WatchEvent, WatchFrom, WatchTarget};
 use daemon::connections::{ConnectionHandle, files_max};
 use daemon::gate::Principal;
 use dispatcher::ClusterClient;
@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
-use types::Seq;
 
 const WATCHERS_MAX: usize = 10_000;
 /// Each has connections to all nodes, and can hold a few mebibytes.
@@ -74,7 +73,7 @@ pub(super) struct Watcher {
 enum End {
     /// The client has gone or does not read.
     Unread,
-    /// Changes are not kept any more.
+    /// The watch can't continue exactly.
     Lost(String),
     Failed(String),
 }
@@ -88,9 +87,9 @@ impl From<Error> for End {
 impl Watcher {
     pub(super) async fn run(mut self, mut last_id: Option<String>) {
         loop {
-            let Err(end) = match last_id.take().map(|id| self.watched.parse(&id)) {
-                Some(None) => Err(End::Lost("the ID is not one of this watch".to_owned())),
-                after => self.follow(after.flatten()).await,
+            let Err(end) = match last_id.take().map(|id| self.watched.parse(&self.target, &id)).transpose() {
+                Err(why) => Err(End::Lost(why)),
+                Ok(after) => self.follow(after).await,
             };
             // With an empty ID, the client does not come back to the same place.
             let (event, id, goes_on) = match end {
@@ -105,7 +104,7 @@ impl Watcher {
         }
     }
 
-    async fn follow(&mut self, mut after: Option<Vec<Seq>>) -> Result<Infallible, End> {
+    async fn follow(&mut self, mut after: Option<Vec<LogPosition>>) -> Result<Infallible, End> {
         let mut is_new = true;
         loop {
             // Boxed, so that a watcher takes little memory while it listens.
@@ -116,7 +115,11 @@ impl Watcher {
     }
 
     /// Returns when the feed has all that the client lacks.
-    async fn join(&mut self, after: Option<Vec<Seq>>, is_new: bool) -> Result<(Listener, Vec<Seq>), End> {
+    async fn join(
+        &mut self,
+        after: Option<Vec<LogPosition>>,
+        is_new: bool,
+    ) -> Result<(Listener, Vec<LogPosition>), End> {
         let joined = match self.all.feeds.covering(&mut self.principal, &self.target) {
             Some(feed) => self.waiting_for(Listener::join(feed, self.target.clone(), self.watched)).await?,
             None => None,
@@ -135,10 +138,10 @@ impl Watcher {
     /// Without a feed, this goes on for ever.
     async fn catch_up(
         &mut self,
-        mut joined: Option<(Listener, Vec<Seq>)>,
-        after: Option<Vec<Seq>>,
+        mut joined: Option<(Listener, Vec<LogPosition>)>,
+        after: Option<Vec<LogPosition>>,
         is_new: bool,
-    ) -> Result<(Listener, Vec<Seq>), End> {
+    ) -> Result<(Listener, Vec<LogPosition>), End> {
         let all = self.all.clone();
         let too_many = |_| End::Failed("too many watches are catching up at this node; try again".to_owned());
         let _permit = self.waiting_for(timeout(PERMIT_WAIT_MAX, all.catching_up.acquire())).await?.map_err(too_many)?;
@@ -147,7 +150,7 @@ impl Watcher {
             None => all.cluster.client(self.principal.sender()).await?,
         };
         let from = match &after {
-            Some(positions) => WatchFrom::After(self.watched.cursor(positions)),
+            Some(positions) => WatchFrom::After(self.watched.cursor(&self.target, positions)),
             None if self.with_current => WatchFrom::Current,
             None => WatchFrom::Now,
         };
@@ -166,11 +169,19 @@ impl Watcher {
                 }
             }
             let positions = self.watched.positions(watch.cursor());
-            self.send_events(burst, positions.as_deref()).await?;
+            if positions.is_none() && self.with_current && !burst.0.is_empty() {
+                // A client that comes back with this ID is told to forget the values that it has.
+                self.send(burst.end(Some(&watch.cursor().to_string()))).await?;
+            } else {
+                self.send_events(burst, positions.as_deref()).await?;
+            }
             let Some(positions) = positions.filter(|_| is_watching) else { continue };
-            // Only the primaries can refuse an ID from the future.
-            let has_caught_up = |(listener, start): &mut (Listener, Vec<Seq>)| {
-                is_through(&positions, start) && after.as_ref().is_none_or(|after| listener.has_reached(after))
+            // Only the primaries can refuse an ID from the future, or from another history.
+            let has_caught_up = |(listener, start): &mut (Listener, Vec<LogPosition>)| {
+                is_through(&positions, start)
+                    && after
+                        .as_ref()
+                        .is_none_or(|after| listener.has_reached(after) && listener.has_same_boots(&positions))
             };
             if let Some((listener, _)) = joined.take_if(has_caught_up) {
                 return Ok((listener, positions));
@@ -178,7 +189,7 @@ impl Watcher {
         }
     }
 
-    async fn listen(&mut self, listener: &Listener, positions: &mut [Seq]) -> Result<Behind, End> {
+    async fn listen(&mut self, listener: &Listener, positions: &mut [LogPosition]) -> Result<Behind, End> {
         let all = self.all.clone();
         let (mut bytes_max, mut memory) = (SMALL_BYTES, None);
         loop {
@@ -215,11 +226,12 @@ impl Watcher {
         }
     }
 
-    async fn send_events(&mut self, burst: Burst, positions: Option<&[Seq]>) -> Result<(), End> {
+    async fn send_events(&mut self, burst: Burst, positions: Option<&[LogPosition]>) -> Result<(), End> {
         if burst.0.is_empty() {
             return Ok(());
         }
-        let text = burst.end(positions.map(|positions| self.watched.id(positions)).as_deref());
+        let text =
+            burst.end(positions.map(|positions| self.watched.cursor(&self.target, positions).to_string()).as_deref());
         self.send(text).await
     }
 

@@ -3,6 +3,7 @@
 import inspect
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from types import EllipsisType
 from typing import TYPE_CHECKING, TypeVar
 
 from ._errors import ConditionFailedError, Error
@@ -282,11 +283,11 @@ class Client(BaseClient):
         key: Data | None = None,
         *,
         prefix: Data | None = None,
-        after: str | None = None,
-        initial: bool = False,
+        after: str | None | EllipsisType = ...,
+        initial: bool | EllipsisType = ...,
         fail_after: Seconds | None = None,
     ) -> Watch:
-        """The changes from now on, or `after` a cursor. With `initial`, the current values come first.
+        """The changes from now on, or `after` a cursor. With `initial`, the current values come first, unless there is a cursor.
 
         It waits for a partition that is away, or raises UnavailableError after `fail_after`.
         """

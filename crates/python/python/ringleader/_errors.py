@@ -46,7 +46,7 @@ class LostError(Error):
 
 
 class CompactedError(Error):
-    """The changes that a watch needs are no longer kept. Start again from the current values."""
+    """The changes that a watch needs are no longer kept, or its cursor is of another cluster or history. Start again from the current values."""
 
 
 class ForkError(Error):

@@ -3,6 +3,7 @@
 import os
 import socket
 import time
+from types import EllipsisType
 from typing import TypeAlias
 
 from . import _native
@@ -103,13 +104,22 @@ def as_prefix_to_delete(prefix: Data) -> bytes:
 
 class BaseWatch:
     def __init__(
-        self, client: BaseClient, key: Data | None, prefix: Data | None, after: str | None, *, initial: bool, fail_after: Seconds | None = None
+        self,
+        client: BaseClient,
+        key: Data | None,
+        prefix: Data | None,
+        after: str | None | EllipsisType,
+        *,
+        initial: bool | EllipsisType,
+        fail_after: Seconds | None = None,
     ) -> None:
         target = prefix if key is None else key
         if target is None or (key is not None and prefix is not None):
             raise InvalidError("give either a key or a prefix")
-        if after is not None and initial:
-            raise InvalidError("give after or initial, not both")
+        # The cursor of a watch that has not loaded is None.
+        if after is None and initial is ...:
+            raise InvalidError("after is None; add initial=True to load the current values then, or initial=False to watch from now on")
+        after, initial = None if after is ... else after, initial is not ... and bool(initial)
         fail_after_ms = None if fail_after is None else as_milliseconds(fail_after, "fail_after")
         self._client, self._arguments = client, (as_bytes(target), key is None, after, initial, fail_after_ms)
         # Of threads or tasks that open it together, the first counts. A lock could be inherited while it is held.
@@ -145,7 +155,7 @@ class BaseWatch:
 
     @property
     def is_current(self) -> bool:
-        """Whether it has reported its initial values, and hears from all its partitions."""
+        """Whether the events so far show the present: it has loaded, has caught up, and hears from all its partitions."""
         watch = self._watch()
         return watch is not None and watch.is_current()
 

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
+from types import EllipsisType
 from typing import TYPE_CHECKING, TypeVar
 
 from ._errors import ConditionFailedError, Error
@@ -262,8 +263,8 @@ class Client(BaseClient):
         key: Data | None = None,
         *,
         prefix: Data | None = None,
-        after: str | None = None,
-        initial: bool = False,
+        after: str | None | EllipsisType = ...,
+        initial: bool | EllipsisType = ...,
         fail_after: Seconds | None = None,
     ) -> Watch:
         return Watch(self, key, prefix, after, initial=initial, fail_after=fail_after)

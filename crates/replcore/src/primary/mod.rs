@@ -50,7 +50,7 @@ use types::{Batch, Configuration, ErrorCode, NodeId, Seq, Term, TransactionOutco
 #[derive(Clone, Hash, Debug)]
 pub(crate) struct Primary {
     term: Term,
-    /// P16 (starting a term): the term's first entry, which is empty. The primary serves clients once it is committed.
+    /// P16 (starting a term): the term's first entry, which changes no key. The primary serves clients once it is committed.
     start: Seq,
     is_serving: bool,
     /// Whether the configuration has no prior members, or its activation is committed at the viewleaders.
@@ -92,7 +92,7 @@ enum Outcome {
 
 impl Primary {
     /// P16 (starting a term): appends the first entry. The log contains everything that can have been committed before.
-    pub(crate) fn start(local: &mut LocalReplica, term: Term) -> Primary {
+    pub(crate) fn start(local: &mut LocalReplica, term: Term, first: Batch) -> Primary {
         let flushed = local.data.log.last().seq;
         let start = flushed.next();
         let resend_ticks = local.settings.resend_ticks;
@@ -117,7 +117,7 @@ impl Primary {
             commit_lag: Lag::default(),
         };
         local.data.requests.build_index();
-        primary.append(local, Batch::default());
+        primary.append(local, first);
         primary.flush(local);
         primary
     }

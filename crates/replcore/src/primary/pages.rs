@@ -69,6 +69,6 @@ impl Stored {
         let is_cut = items.len() < all.len();
         let resume = if is_cut { items.last().map(|item| item.name.clone()) } else { self.end.clone() };
         let is_full = is_cut || items.len() == query.records_max;
-        (Page { items, at: data.committed, resume }, is_full)
+        (Page { items, at: data.committed, boot: data.boot, resume }, is_full)
     }
 }

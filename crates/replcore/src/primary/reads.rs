@@ -166,7 +166,7 @@ impl Primary {
                     None if self.transactions.locks.hidden().any(|key| listed.range.contains(key)) => {
                         return Ok(ReadStatus::Locked);
                     }
-                    None => Answer::Page(Page { items: Vec::new(), at: local.data.committed, resume: None }),
+                    None => Answer::Page(local.data.empty_page(None)),
                 }
             }
             ReadKind::Answer { seen, .. } | ReadKind::Message { seen, .. } if *seen > local.data.committed => {

@@ -79,9 +79,7 @@ impl Scans {
         let query = scan.query.clone();
         if query.records_max == 0 {
             let resume = Some(query.to_page_query().map(|query| query.after).unwrap_or_default());
-            return local
-                .outbox
-                .reply(handle, Answer::Page(Page { items: Vec::new(), at: local.data.committed, resume }));
+            return local.outbox.reply(handle, Answer::Page(local.data.empty_page(resume)));
         }
         self.reading.insert(handle, Scan { begun: None, ..scan });
         local.outbox.push(Effect::ScanState { handle, generation: local.data.generation, query });

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use types::{
-    Condition, Configuration, Epoch, ErrorCode, Generation, Mutation, MutationKind, NodeId, PartitionId, Record,
-    RecordKey, RecordKind, RequestId, Seq, Stamp, Term,
+    BootId, Condition, Configuration, Epoch, ErrorCode, Generation, Mutation, MutationKind, NodeId, PartitionId,
+    ProtocolLevel, Record, RecordKey, RecordKind, RequestId, Seq, Stamp, Term,
 };
 
 #[derive(Default)]
@@ -269,5 +269,46 @@ fn a_replica_with_entries_that_the_others_have_lost_goes_out_of_service() {
         cluster.dead.clear();
         cluster.view(4, &returns_to);
         assert_eq!(cluster.replicas[&NodeId(2)].role(), RoleSummary::OutOfService, "{returns_to:?}");
+    }
+}
+
+/// P84 (cursors know their history). Guards against a position that counts in a log which has grown past it with other entries, and
+/// against one that a restart makes void.
+#[test]
+fn a_position_fits_exactly_the_logs_that_continue_it() {
+    /// Starts the only node again, with this boot ID. Returns the end of its log after two writes.
+    fn start_and_write(cluster: &mut Cluster, boot: u32, level: ProtocolLevel) -> (Seq, BootId) {
+        // Only the boot IDs tell the histories apart: terms repeat.
+        let epoch = cluster.replicas[&NodeId(1)].meta().promised.0 + 2;
+        cluster.restart(1, epoch - 1);
+        cluster.replicas.get_mut(&NodeId(1)).unwrap().set_boot(BootId(boot), level);
+        cluster.view(epoch, &[1]);
+        for request in [2 * epoch, 2 * epoch + 1] {
+            cluster.mutate(1, request, Some("v"), Condition::None);
+        }
+        let replica = &cluster.replicas[&NodeId(1)];
+        (replica.serves_through().unwrap(), replica.boot())
+    }
+    let fits = |cluster: &Cluster, (seq, boot)| cluster.replicas[&NodeId(1)].continues(seq, boot);
+
+    let mut cluster = Cluster::new(1);
+    let before_the_upgrade = start_and_write(&mut cluster, 10, ProtocolLevel::V0_7);
+    let first_entry = cluster.replicas[&NodeId(1)].entry(Seq(1)).unwrap();
+    assert_eq!(first_entry.payload, types::Batch::default().encode(), "release 0.7 must be able to read it");
+    let before_the_copy = start_and_write(&mut cluster, 11, ProtocolLevel::V0_8);
+    let copy = cluster.recoveries[&NodeId(1)].clone();
+    let lost = start_and_write(&mut cluster, 12, ProtocolLevel::V0_8);
+    assert!([before_the_upgrade, before_the_copy, lost].iter().all(|position| fits(&cluster, *position)));
+
+    cluster.recoveries.insert(NodeId(1), copy);
+    let mut kept = vec![before_the_upgrade, before_the_copy];
+    for boot in 13..40 {
+        kept.push(start_and_write(&mut cluster, boot, ProtocolLevel::V0_8));
+        assert_eq!(kept[2].0, lost.0);
+        assert!(!fits(&cluster, lost) && !fits(&cluster, (lost.0, before_the_copy.1)));
+        assert!(kept.iter().all(|position| fits(&cluster, *position)) && fits(&cluster, (lost.0, BootId::UNKNOWN)));
+        // The next start finds the record in the state.
+        cluster.step(NodeId(1), Event::WriteMeta);
+        cluster.apply(1);
     }
 }

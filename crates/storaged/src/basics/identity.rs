@@ -7,7 +7,7 @@ use crate::basics::error::Error;
 use bytes::Bytes;
 use daemon::DataDirectory;
 use serde::{Deserialize, Serialize};
-use types::{BootNonce, ClusterId, DirectoryKey, Epoch, Incarnation, NodeId};
+use types::{BootId, BootNonce, ClusterId, DirectoryKey, Epoch, Incarnation, NodeId};
 
 const FILE: &str = "identity";
 
@@ -33,6 +33,7 @@ pub(crate) struct AcceptedIdentity {
     /// P11 (one content per term and seq): the epoch at which this start was first accepted. The node takes over only terms
     /// after it.
     pub(crate) accepted_at: Epoch,
+    pub(crate) boot: BootId,
 }
 
 impl AcceptedIdentity {

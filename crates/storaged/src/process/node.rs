@@ -282,8 +282,8 @@ async fn accepted(
     loop {
         match (event_queue.recv().await, accepted) {
             (Some(ViewleaderEvent::Accepted { cluster, node, accepted_at }), _) => {
-                let incarnation = identity.incarnation;
-                accepted = Some(AcceptedIdentity { cluster, node, incarnation, accepted_at });
+                let (incarnation, boot) = (identity.incarnation, types::BootId::of(identity.boot_nonce));
+                accepted = Some(AcceptedIdentity { cluster, node, incarnation, accepted_at, boot });
             }
             (Some(ViewleaderEvent::View(view)), Some(accepted)) => return Ok((accepted, view)),
             (Some(ViewleaderEvent::Refused(why)), _) => return Err(Error::Refused(why)),

@@ -157,6 +157,7 @@ impl Bench {
         let memory = Arc::new(MemoryAccount::new(budget));
         let context = ShardContext {
             identity: AcceptedIdentity {
+                boot: types::BootId(7),
                 cluster: ClusterId(1),
                 node: ME,
                 incarnation: Incarnation(1),

@@ -48,6 +48,9 @@ impl Shard {
             if self.replicas.get(slot).is_none() && !(names_this_node && self.create(slot, partition)) {
                 continue;
             }
+            if let Some(hosted) = self.replicas.get_mut(slot) {
+                hosted.replica.set_boot(self.context.identity.boot, view.level);
+            }
             let event = Event::View { epoch: view.epoch, configuration: configuration.clone() };
             self.step(slot, event);
             // P3 (damage): a replica out of service waits for a later view, even if that view does not change its configuration.

@@ -36,7 +36,7 @@ fn host(bench: &Bench) -> (Arc<Host>, Principal) {
 }
 
 fn request(filter: Filter, partition: u32) -> v1::WatchRequest {
-    let subscriptions = vec![v1::Subscription { number: 7, partition, after: 0 }];
+    let subscriptions = vec![v1::Subscription { number: 7, partition, after: 0, boot: 0 }];
     v1::WatchRequest { filter: Some(filter), subscriptions, ..Default::default() }
 }
 

@@ -15,7 +15,7 @@ use replcore::{ChangedKey, CommittedChanges, FeedError, Replica, VersionOffset};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use types::{ErrorCode, PartitionId, Seq};
+use types::{BootId, ErrorCode, PartitionId, Seq};
 use wire::v1;
 
 /// The most bytes of a log that are read at a time.
@@ -74,6 +74,8 @@ struct Watch {
     watcher: Arc<Watcher>,
     /// Ordered by partition.
     subscribers: Vec<Subscriber>,
+    /// The boot IDs of new subscriptions, by partition and number, until the log is first read for them.
+    unchecked: BTreeMap<(PartitionId, u64), BootId>,
     is_queued: bool,
 }
 
@@ -95,11 +97,11 @@ enum State {
 
 impl Subscriber {
     fn subscription(&self) -> Subscription {
-        Subscription { number: self.number, partition: self.partition, after: self.told }
+        Subscription { number: self.number, partition: self.partition, after: self.told, boot: BootId::UNKNOWN }
     }
 
-    fn tell(&mut self, watcher: &Watcher, changes: &[&ChangedKey], through: Seq, is_live: bool) -> bool {
-        let is_taken = watcher.tell(self.subscription(), changes, through, is_live);
+    fn tell(&mut self, watcher: &Watcher, changes: &[&ChangedKey], through: Seq, is_live: bool, boot: BootId) -> bool {
+        let is_taken = watcher.tell(Subscription { boot, ..self.subscription() }, changes, through, is_live);
         if is_taken {
             self.told = through;
         }
@@ -165,11 +167,13 @@ impl WatchFeeds {
 
     fn subscribe(&mut self, watcher: Arc<Watcher>, subscriptions: Vec<Subscription>) {
         let id = watcher.id;
-        let Watch { watcher, subscribers, .. } = self.watches.entry(id).or_insert_with(|| {
+        let Watch { watcher, subscribers, unchecked, .. } = self.watches.entry(id).or_insert_with(|| {
             self.index.insert(&watcher.filter, id);
-            Watch { watcher, subscribers: Vec::with_capacity(subscriptions.len()), is_queued: false }
+            let subscribers = Vec::with_capacity(subscriptions.len());
+            Watch { watcher, subscribers, unchecked: BTreeMap::new(), is_queued: false }
         });
-        for Subscription { number, partition, after } in subscriptions {
+        for Subscription { number, partition, after, boot } in subscriptions {
+            unchecked.insert((partition, number), boot);
             let same = places_of(subscribers, partition);
             let replaced = if watcher.outbox.is_shared { same } else { same.end..same.end };
             let new = Subscriber { partition, number, told: after, state: State::Behind };
@@ -256,7 +260,7 @@ impl WatchFeeds {
             let Some(Watch { watcher, subscribers, .. }) = self.watches.get_mut(&id) else { continue };
             changes.retain(|change| watcher.filter.wants(&change.key));
             for subscriber in live_of(subscribers, partition).filter(|_| !changes.is_empty()) {
-                if !subscriber.tell(watcher, &changes, fed.through, true) {
+                if !subscriber.tell(watcher, &changes, fed.through, true, BootId::UNKNOWN) {
                     // P77 (shared watch streams): the stream's next positions must not count for it.
                     subscriber.tell_last_position(watcher, after);
                     subscriber.state = State::Paused;
@@ -286,14 +290,18 @@ impl WatchFeeds {
             // A subscription becomes live at the end of the log, so the others must be there too.
             let replicas: Vec<_> = behind.filter_map(|subscriber| replica_of(subscriber.partition).ok()).collect();
             replicas.into_iter().for_each(|replica| self.feed(replica, reader));
-            let Some(Watch { watcher, subscribers, is_queued }) = self.watches.get_mut(&id) else { continue };
+            let Some(Watch { watcher, subscribers, unchecked, is_queued }) = self.watches.get_mut(&id) else {
+                continue;
+            };
             *is_queued = false;
+            let unchecked = std::mem::take(unchecked);
             subscribers.retain_mut(|subscriber| {
                 if subscriber.state != State::Behind {
                     return true;
                 }
                 let replica = replica_of(subscriber.partition).map_err(FeedError::Refused);
-                let read = replica.and_then(|replica| subscriber.read_on(watcher, replica, reader));
+                let claimed = unchecked.get(&(subscriber.partition, subscriber.number)).copied().unwrap_or_default();
+                let read = replica.and_then(|replica| subscriber.read_on(watcher, replica, reader, claimed));
                 if subscriber.state == State::Live {
                     let feed = self.feeds.entry(subscriber.partition).or_default();
                     let new = || Listener { outbox: watcher.outbox.clone(), live: 0, told: subscriber.told };
@@ -308,12 +316,22 @@ impl WatchFeeds {
 }
 
 impl Subscriber {
-    /// Sends a part even if it has no changes, so that the client knows that the subscription has begun.
-    fn read_on(&mut self, watcher: &Watcher, replica: &Replica, reader: LogReader<'_>) -> Result<(), FeedError> {
+    /// Sends a part even if it has no changes, so that the client knows that the subscription has begun. The client has got its
+    /// position with the `claimed` boot ID.
+    fn read_on(
+        &mut self,
+        watcher: &Watcher,
+        replica: &Replica,
+        reader: LogReader<'_>,
+        claimed: BootId,
+    ) -> Result<(), FeedError> {
         let fed = reader.read(replica, self.told)?;
+        if !reader.offset.continues(replica, self.told, claimed) {
+            return Err(FeedError::Diverged(replica.boot()));
+        }
         let changes: Vec<_> = fed.changes.iter().filter(|change| watcher.filter.wants(&change.key)).collect();
         let is_live = reader.offset.serves_through(replica) == Some(fed.through);
-        self.state = match self.tell(watcher, &changes, fed.through, is_live) {
+        self.state = match self.tell(watcher, &changes, fed.through, is_live, replica.boot()) {
             false => State::Paused,
             true if is_live => State::Live,
             true => State::Behind,
@@ -327,9 +345,8 @@ impl Listener {
     fn report(&mut self, partition: PartitionId, fed: Seq, watches: &mut FxHashMap<u64, Watch>) {
         let is_told = match watches.get_mut(&self.outbox.id) {
             _ if self.told == fed => true,
-            Some(Watch { watcher, subscribers, .. }) => {
-                live_of(subscribers, partition).all(|it| it.told == fed || it.tell(watcher, &[], fed, true))
-            }
+            Some(Watch { watcher, subscribers, .. }) => live_of(subscribers, partition)
+                .all(|it| it.told == fed || it.tell(watcher, &[], fed, true, BootId::UNKNOWN)),
             None => self.outbox.offer(position(partition, fed), None, || ()),
         };
         if is_told {

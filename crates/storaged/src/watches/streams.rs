@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use tokio::time::MissedTickBehavior;
 use tonic::Status;
 use types::access::Action;
-use types::{ClusterId, ErrorCode, PartitionId, Seq, View};
+use types::{BootId, ClusterId, ErrorCode, PartitionId, Seq, View};
 use wire::timing::WATCH_PROGRESS_EVERY;
 use wire::v1;
 use wire::v1::watch_order::Order;
@@ -152,10 +152,11 @@ impl<Host: WatchHost> Session<Host> {
 
     async fn subscribe(&self, watcher: Arc<Watcher>, wanted: Vec<v1::Subscription>) {
         let count = self.host.view().partition_count.get();
-        let from_wire = |v1::Subscription { number, partition, after }| Subscription {
+        let from_wire = |v1::Subscription { number, partition, after, boot }| Subscription {
             number,
             partition: PartitionId(partition),
             after: Seq(after),
+            boot: BootId(boot),
         };
         let (subscriptions, beyond): (Vec<_>, _) =
             wanted.into_iter().map(from_wire).partition(|it| it.partition.0 < count);

@@ -7,7 +7,7 @@ use metrics::gauge;
 use replcore::{ChangedKey, FeedError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use types::{ErrorCode, PartitionCount, PartitionId, Seq};
+use types::{BootId, ErrorCode, PartitionCount, PartitionId, Seq};
 use wire::requests::check_key;
 use wire::v1::watch_part::End;
 use wire::watches::{WINDOW_BYTES, window_bytes};
@@ -67,6 +67,8 @@ pub struct Subscription {
     pub partition: PartitionId,
     /// The client has every change through here.
     pub(super) after: Seq,
+    /// From the client, the boot ID that came with `after`. To the client, that of this primary.
+    pub(super) boot: BootId,
 }
 
 #[derive(Debug)]
@@ -140,16 +142,27 @@ impl Watcher {
     }
 
     pub(super) fn refuse(&self, subscription: Subscription, code: ErrorCode, why: &str) {
-        self.end_with(subscription, refusal(subscription.partition, code, why));
+        self.end_with(
+            Subscription { boot: BootId::UNKNOWN, ..subscription },
+            refusal(subscription.partition, code, why),
+        );
     }
 
     fn end_with(&self, subscription: Subscription, end: End) {
         self.outbox.push(v1::WatchPart { end: Some(end), ..self.empty_part(subscription) });
     }
 
-    fn empty_part(&self, Subscription { number, partition, after }: Subscription) -> v1::WatchPart {
+    fn empty_part(&self, Subscription { number, partition, after, boot }: Subscription) -> v1::WatchPart {
         let (watch, subscription, partition) = (self.number, number, partition.0);
-        v1::WatchPart { watch, subscription, partition, after: after.0, through: after.0, ..Default::default() }
+        v1::WatchPart {
+            watch,
+            subscription,
+            partition,
+            after: after.0,
+            through: after.0,
+            boot: boot.0,
+            ..Default::default()
+        }
     }
 }
 
@@ -162,6 +175,7 @@ impl Drop for Watcher {
 pub(super) fn end_of(partition: PartitionId, why: FeedError) -> End {
     match why {
         FeedError::Compacted(oldest) => End::Compacted(oldest.0),
+        FeedError::Diverged(boot) => End::Diverged(boot.0),
         FeedError::Refused(code) => {
             refusal(partition, code, "this node does not serve the partition; watch at its primary")
         }

@@ -1,9 +1,10 @@
 //! Programs that watch.
 
+use super::ledger::Write;
 use super::process::Process;
 use crate::world::{locked, ms};
 use bytes::Bytes;
-use client::{PutOutcome, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
+use client::{PutOutcome, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,6 +27,32 @@ impl Cache {
         process.world.count("events");
         if self.versions.insert(key.clone(), version).is_some_and(|before| before >= version) {
             process.violated("watches", &format!("the version {version} of {key:?} comes twice, or too late"));
+        }
+    }
+
+    /// P85 (current watches).
+    fn judge_status(&self, process: &Process, watch: &mut Watch) {
+        if watch.status() == WatchStatus::Current
+            && let Some(key) = Instant::now().checked_sub(NOTICED_WITHIN).and_then(|then| self.outdated(process, then))
+        {
+            process.violated("current watches", &format!("it calls itself current, but lacks an old write of {key}"));
+        }
+    }
+
+    /// Takes events until the watch has been current and silent for a moment.
+    async fn catch_up(&mut self, process: &Process, watch: &mut Watch) -> Result<(), client::Error> {
+        let began = Instant::now();
+        loop {
+            self.judge_status(process, watch);
+            match timeout(ms(10), watch.next()).await {
+                Ok(event) => self.apply(process, event?),
+                Err(_) if watch.status() == WatchStatus::Current => return Ok(()),
+                Err(_) if began.elapsed() > ms(60_000) => {
+                    process.violated("current watches", &format!("after a minute, it still says {:?}", watch.status()));
+                    return Ok(());
+                }
+                Err(_) => {}
+            }
         }
     }
 
@@ -79,11 +106,7 @@ async fn follow(process: &Process, target: WatchTarget) -> Result<(), client::Er
             }
             _ => {}
         }
-        if watch.status() == WatchStatus::Current
-            && let Some(key) = Instant::now().checked_sub(NOTICED_WITHIN).and_then(|then| cache.outdated(process, then))
-        {
-            process.violated("current watches", &format!("it calls itself current, but lacks an old write of {key}"));
-        }
+        cache.judge_status(process, &mut watch);
         closed_at = closed_at.or((!process.goes_on()).then(Instant::now));
     }
     if let Some(key) = cache.outdated(process, closed_at.unwrap_or_else(Instant::now)) {
@@ -121,5 +144,46 @@ pub(crate) async fn read_slowly(process: &Process) {
             };
         }
         process.world.count("slow reads");
+    }
+}
+
+/// A program that takes no events for a while. Meanwhile, its watch stays open or is closed, to be resumed from its stored cursor.
+pub(crate) async fn take_breaks(process: &Process, prefix: &'static str, resumes: bool) {
+    let target = WatchTarget::Prefix(prefix.into());
+    let mut cache = Cache { target: target.clone(), versions: BTreeMap::new() };
+    let follow = async {
+        let mut watch = process.client.watch(target.clone(), WatchFrom::Current)?;
+        while process.goes_on() {
+            cache.catch_up(process, &mut watch).await?;
+            let pause = sleep(NOTICED_WITHIN + process.world.between_ms(500, 2000));
+            if resumes {
+                let stored = watch.cursor().to_string();
+                drop(watch);
+                pause.await;
+                watch = process.client.watch(target.clone(), WatchFrom::After(stored.parse()?))?;
+            } else {
+                pause.await;
+            }
+            process.world.count("breaks of watchers");
+        }
+        cache.catch_up(process, &mut watch).await
+    };
+    // The cluster never loses its history, so no cursor may be refused.
+    if let Err(error) = follow.await {
+        process.violated("watches", &format!("a watch that takes breaks: {error}"));
+    }
+}
+
+/// Now and then writes more than fits into a watch's queue and the node's window.
+pub(crate) async fn write_bursts(process: &Process) {
+    while process.goes_on() {
+        for _ in 0..20 {
+            let key = format!("service/bulk/{}", process.world.below(8));
+            let put = process.client.put(key.clone(), vec![0; 100 << 10], Condition::None);
+            if let Some(PutOutcome::Done(written)) = process.call("a put", put).await {
+                locked(&process.ledger.writes).push(Write { key, version: written.version, at: Instant::now() });
+            }
+        }
+        process.world.pause(3000, 9000).await;
     }
 }

@@ -123,12 +123,18 @@ impl Node {
         }
         let view = Arc::new(view);
         let before = self.view.send_replace(view.clone());
+        self.set_boot(view.level);
         let new_primaries = before.has_map().then(|| Event::new_primaries(&before, &view)).flatten();
         for (partition, configuration) in view.partition_count.ids().zip(view.configurations.iter()) {
             self.step(partition, Event::View { epoch: view.epoch, configuration: configuration.clone() });
             new_primaries.iter().for_each(|event| self.step(partition, event.clone()));
         }
         self.forwarding.fail_moved(&view);
+    }
+
+    fn set_boot(&self, level: types::ProtocolLevel) {
+        let Inner { id, replicas, .. } = &mut *locked(&self.inner);
+        replicas.iter_mut().for_each(|replica| replica.set_boot(types::BootId(100 + id.0 as u32), level));
     }
 
     async fn receive(self: Arc<Node>, network: Network, mut mail: mpsc::UnboundedReceiver<Mail>) {

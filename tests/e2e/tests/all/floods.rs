@@ -245,7 +245,7 @@ async fn answers_a_scan(node: &Process) -> Result<bool> {
 
 /// Subscriptions to partitions that don't exist: each is refused with a message.
 async fn unread_refusals(node: &Process) -> Result<Unread> {
-    let subscription = v1::Subscription { number: 1, partition: 9_999, after: 0 };
+    let subscription = v1::Subscription { number: 1, partition: 9_999, after: 0, boot: 0 };
     let request = v1::WatchRequest { subscriptions: vec![subscription; 20_000], ..Default::default() };
     let requests = stream::repeat(request).take(200).chain(stream::pending());
     Ok(Box::new(connect(node).await?.watch(requests).await?))

@@ -263,12 +263,12 @@ fn scanned(redis: &mut redis::Connection, pattern: &str) -> Result<Vec<String>> 
     }
 }
 
-/// In 0.6, the cursor of a hash tag had all partitions, as that of all keys still has.
+/// In 0.6, the cursor of a hash tag had all partitions.
 async fn a_cursor_of_0_6_resumes_a_hash_tag(cluster: &Cluster) -> Result<()> {
     let file = cluster.playground.directory().join("old-cursor");
     cluster.put("{d}/before", "v").await?;
-    cluster.printed(&format!("list none --cursor {}", file.display()))?;
-    ensure!(serde_json::from_slice::<BTreeMap<u32, u64>>(&std::fs::read(&file)?)?.len() == 16);
+    let positions = cluster.client.list("none").await?.cursor.positions;
+    std::fs::write(&file, json!(BTreeMap::from_iter(positions.iter().map(|(id, at)| (id.0, at.0)))).to_string())?;
     for key in ["{d}/1", "{d}/2"] {
         cluster.put(key, "v").await?;
         let change = cluster.printed(&format!("watch --prefix {{d}}/ --limit 1 --cursor {}", file.display()))?;

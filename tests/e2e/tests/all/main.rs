@@ -6,6 +6,7 @@ mod compaction;
 mod configuration_page;
 mod console;
 mod crashes;
+mod cursors;
 mod disasters;
 mod double_of_the_store;
 mod encryption;

@@ -314,7 +314,7 @@ impl Cluster {
             processes: self.processes.clone(),
             partitions,
         });
-        Cursor { positions: self.count.ids().map(|id| (id, Seq(self.partition(id).position()))).collect() }
+        Cursor::at(self.count.ids().map(|id| (id, Seq(self.partition(id).position()))))
     }
 
     pub(super) fn lineage(&self) -> Lineage {

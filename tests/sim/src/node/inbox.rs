@@ -115,6 +115,10 @@ impl Node {
                 self.expect_clocks(ctx, &view);
                 let (now, machine, name) = (ctx.now, self.machine, self.name(ctx));
                 ctx.trace.note(now, &[4, machine as u64, view.epoch.0], || format!("{name}: view {}", view.epoch));
+                if let Some(process) = &mut self.process {
+                    let boot = types::BootId((((machine as u64 + 1) << 20) + process.start) as u32);
+                    process.replicas.iter_mut().for_each(|replica| replica.set_boot(boot, view.level));
+                }
                 for (partition, configuration) in view.partition_count.ids().zip(&view.configurations) {
                     let configuration = configuration.clone();
                     one(self, ctx, partition, Event::View { epoch: view.epoch, configuration });

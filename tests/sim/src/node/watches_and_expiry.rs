@@ -6,6 +6,7 @@ use crate::event_queue::{MS, Micros, WALL_CLOCK_MS};
 use crate::events::{NodeInput, ProcessEvent, Subscription, WorldEvent};
 use crate::network::Endpoint;
 use bytes::Bytes;
+use replcore::FeedError;
 use types::{Expiry, Lifetime, PartitionId, Seq};
 
 /// When to propose the deletion of an expired key again.
@@ -29,15 +30,19 @@ impl Node {
             }
             loop {
                 let bytes_max = [1, 60, 1000][ctx.random.index(3)];
-                let fed = replica.committed_after(told.after, bytes_max);
+                let fed = replica.committed_after(told.after, bytes_max).and_then(|fed| {
+                    // P84 (cursors know their history): a watcher that is refused in vain never reaches the end.
+                    let fits = replica.continues(told.after, told.boot);
+                    fits.then(|| (fed, replica.boot())).ok_or(FeedError::Diverged(replica.boot()))
+                });
                 let (after, number) = (told.after, told.number);
-                let through = fed.as_ref().ok().map(|fed| fed.through);
+                let through = fed.as_ref().ok().map(|(fed, _)| fed.through);
                 if through == Some(after) {
                     return true;
                 }
                 ctx.send(here, Endpoint::Clients, WorldEvent::Fed { watcher: *watcher, partition, number, after, fed });
                 match through {
-                    Some(through) => told.after = through,
+                    Some(through) => (told.after, told.boot) = (through, replica.boot()),
                     None => return false,
                 }
             }

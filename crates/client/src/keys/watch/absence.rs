@@ -1,4 +1,4 @@
-//! Finds out whether a watch is current.
+//! P85 (current watches): finds out whether a partition is away.
 //!
 //! A watch that hears nothing can't tell that from a watch whose keys don't change. Its subscriptions may fail, or they may be
 //! at a primary that was replaced and doesn't know it. The first is noticed anyway. The second takes a confirmed read at each
@@ -15,38 +15,21 @@ use types::PartitionId;
 
 /// A failover takes less, and is no absence.
 pub(super) const ABSENT_AFTER: Duration = Duration::from_secs(1);
-/// Initial values that have taken this long to load are not current until their subscriptions have caught up.
-pub(super) const OUTDATED_AFTER: Duration = Duration::from_secs(3);
 const CONFIRM_EVERY: Duration = Duration::from_secs(1);
 
 /// Since when a partition is away, and which.
 pub(super) type Absence = (Instant, PartitionId);
 
 /// The longest absence of each kind.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Absences {
     pub(super) unsubscribed: Option<Absence>,
     pub(super) unconfirmed: Option<Absence>,
-    /// The partition that has come back last, and how many events the watch had been sent with those that it had missed.
-    returned: Option<(PartitionId, u64)>,
+    /// See [`Lag`](super::lag::Lag).
+    pub(super) outdated_at: Option<Instant>,
 }
 
 impl Absences {
-    /// Returns whether that is a change.
-    pub(super) fn set_unsubscribed(&mut self, absence: Option<Absence>, events_sent: u64) -> bool {
-        let before = std::mem::replace(&mut self.unsubscribed, absence);
-        if let (Some((_, partition)), None) = (before, absence) {
-            self.returned = Some((partition, events_sent));
-        }
-        before != absence
-    }
-
-    /// For the program, a partition is away until it has taken the events that it had missed.
-    pub(super) fn away_after(self, events_taken: u64) -> Option<PartitionId> {
-        let unread = self.returned.filter(|(_, events_sent)| events_taken < *events_sent);
-        self.longest().map(|(_, partition)| partition).or(unread.map(|(partition, _)| partition))
-    }
-
     pub(super) fn longest(self) -> Option<Absence> {
         self.unsubscribed.into_iter().chain(self.unconfirmed).min()
     }

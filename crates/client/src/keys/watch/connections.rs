@@ -67,6 +67,11 @@ impl Connections {
         }
     }
 
+    /// Whether nothing waits.
+    pub(super) fn is_idle(&self) -> bool {
+        self.from_shared.1.is_empty() && self.from_single.1.is_empty()
+    }
+
     /// All that the shared streams know now, including their newest positions.
     pub(super) fn take_all_shared(&mut self) -> Vec<Arrival> {
         for (_, connection) in self.by_node.values() {

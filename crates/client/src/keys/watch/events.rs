@@ -1,49 +1,21 @@
-//! What can be watched, from where, and what a watch reports.
+//! Where a watch begins, and what it reports.
 
+use super::cursor::{Cursor, LogPosition};
 use bytes::Bytes;
-use std::collections::BTreeMap;
-use types::{Lifetime, PartitionCount, PartitionId, Seq};
-
-/// Which keys to watch.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum WatchTarget {
-    /// One key.
-    Key(Bytes),
-    /// All keys with this prefix. The empty prefix stands for all keys. If it contains a hash tag, the changes of all its keys
-    /// come in the order in which they were made. Otherwise, that holds for each key.
-    Prefix(Bytes),
-}
-
-impl WatchTarget {
-    /// The partitions that can have its keys, in ascending order. A complete [`Cursor`] has a position for each.
-    pub fn partitions(&self, count: PartitionCount) -> impl Iterator<Item = PartitionId> + use<> {
-        let (of_key, of_prefix) = match self {
-            WatchTarget::Key(key) => (Some(count.partition_of(key)), None),
-            WatchTarget::Prefix(prefix) => (None, Some(count.partitions_of_prefix(prefix))),
-        };
-        of_key.into_iter().chain(of_prefix.into_iter().flatten())
-    }
-}
+use types::{Lifetime, PartitionId, Seq};
 
 /// Where a watch begins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WatchFrom {
     /// With changes that are acknowledged after [`WatchEvent::Watching`].
     Now,
-    /// After a position that [`Watch::cursor`](crate::Watch::cursor) or a [list](crate::Listing) returned. Partitions that the cursor does not
-    /// contain are watched from now on.
+    /// After a position that [`Watch::cursor`](crate::Watch::cursor) or a [list](crate::Listing) returned. If that watch
+    /// [still loaded its values](Cursor::lacks_values), this one reports [`WatchEvent::Restarted`] for each partition, and loads them again.
     After(Cursor),
     /// With the current values ([`WatchEvent::Present`]), followed by every change.
     Current,
     /// As [`WatchFrom::Current`]. The current values also tell when they expire, which costs the nodes a little more.
     CurrentWithLifetimes,
-}
-
-/// How far a watch has come.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Cursor {
-    /// By partition: all changes up to this one were reported.
-    pub positions: BTreeMap<PartitionId, Seq>,
 }
 
 /// What a watch reports.
@@ -75,7 +47,8 @@ pub enum WatchEvent {
         /// The key was deleted because its TTL or lease has ended.
         expired: bool,
     },
-    /// The watch has fallen so far behind that changes of this partition were lost ([`WatchFrom::Current`] only).
+    /// Changes of this partition were lost, because the watch has fallen far behind, or the cluster was put back to an earlier
+    /// state. Only for a watch that loads current values.
     /// Forget everything that was reported about its keys; their current values follow.
     Restarted {
         /// The partition whose changes were lost.
@@ -87,7 +60,7 @@ pub enum WatchEvent {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum WatchStatus {
-    /// It is being set up, or still reports current values. Its [cursor](crate::Watch::cursor) is not complete.
+    /// It is being set up, or still reports current values.
     Loading,
     /// All current values were reported, and changes are reported as they happen.
     Current,
@@ -98,6 +71,8 @@ pub enum WatchStatus {
         /// The partition that has been away for the longest time.
         partition: PartitionId,
     },
+    /// It has resumed and not caught up yet, or changes that are a few seconds old have not been taken.
+    Behind,
     /// It has reported an error.
     Ended,
 }
@@ -118,5 +93,5 @@ pub(super) struct EventBatch {
     pub(super) partition: PartitionId,
     pub(super) events: Vec<WatchEvent>,
     /// With this batch, everything up to this change was reported. `None` while initial values are still being read.
-    pub(super) complete_through: Option<Seq>,
+    pub(super) complete_through: Option<LogPosition>,
 }

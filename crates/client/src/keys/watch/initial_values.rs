@@ -1,7 +1,9 @@
 //! The start of a watch in one partition: its current position, or its current values.
 
-use super::events::{EventBatch, WatchEvent, WatchTarget};
+use super::cursor::LogPosition;
+use super::events::{EventBatch, WatchEvent};
 use super::queue;
+use super::target::WatchTarget;
 use crate::error::Error;
 use crate::keys::client::Client;
 use crate::keys::outcome::Found;
@@ -9,7 +11,7 @@ use crate::keys::scan::PAGE_RECORDS_WITH_LIFETIMES;
 use bytes::Bytes;
 use std::time::Duration;
 use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
-use types::{ErrorCode, Page, PageItem, PageQuery, PartitionId, RangePart, RecordKind, Seq};
+use types::{BootId, ErrorCode, Page, PageItem, PageQuery, PartitionId, RangePart, RecordKind, Seq};
 
 /// The most values that a partition can have to start together with the others.
 const FIRST_RECORDS: usize = 32;
@@ -53,8 +55,14 @@ impl InitialPages {
 /// Where to subscribe, and which of the following changes were already reported.
 #[derive(Debug)]
 pub(super) struct StartPosition {
-    pub(super) after: Seq,
+    pub(super) after: LogPosition,
     pub(super) pages: InitialPages,
+}
+
+impl StartPosition {
+    fn at(seq: Seq, boot: BootId) -> StartPosition {
+        StartPosition { after: LogPosition { seq, boot }, pages: InitialPages::default() }
+    }
 }
 
 fn query(prefix: Bytes, after: Bytes, records_max: usize, with_lifetimes: bool) -> PageQuery {
@@ -65,7 +73,7 @@ fn query(prefix: Bytes, after: Bytes, records_max: usize, with_lifetimes: bool) 
 /// Asks the partition for its current position.
 pub(super) async fn current_position(client: &Client, partition: PartitionId) -> Result<StartPosition, Error> {
     let page = client.page(partition, query(Bytes::new(), Bytes::new(), 0, false)).await?;
-    Ok(StartPosition { after: page.at, pages: InitialPages::default() })
+    Ok(StartPosition::at(page.at, page.boot))
 }
 
 /// Starts many partitions with one request for each node. With a `prefix`, it also reports their current values. A partition that
@@ -94,7 +102,7 @@ pub(super) async fn start_together(
         if !events.is_empty() {
             let _dropped = batches.send(Ok(EventBatch { partition, events, complete_through: None })).await;
         }
-        started.push((partition, Some(StartPosition { after: page.at, pages: InitialPages::default() })));
+        started.push((partition, Some(StartPosition::at(page.at, page.boot))));
     }
     Ok(started)
 }
@@ -136,7 +144,7 @@ pub(super) async fn report_heads(
     let present = |(key, Found { value, version })| WatchEvent::Present { key, value, version, lifetime: None };
     let events = heads.into_iter().map(present).collect();
     let _dropped = batches.send(Ok(EventBatch { partition, events, complete_through: None })).await;
-    Ok(StartPosition { after, pages: InitialPages::default() })
+    Ok(StartPosition::at(after, BootId::UNKNOWN))
 }
 
 /// Reports the current values.
@@ -162,7 +170,7 @@ pub(super) async fn report_current_values(
             page.items.retain(|item| item.name == *key);
             page.resume = None;
         }
-        first.get_or_insert(page.at);
+        first.get_or_insert(LogPosition { seq: page.at, boot: page.boot });
         pages.add(&page);
         let mut events = Vec::with_capacity(page.items.len());
         for item in page.items {
@@ -176,7 +184,7 @@ pub(super) async fn report_current_values(
         }
     }
     let after = first.unwrap_or_default();
-    pages.reported_through(after);
+    pages.reported_through(after.seq);
     Ok(StartPosition { after, pages })
 }
 
@@ -204,7 +212,7 @@ mod tests {
     fn a_change_is_skipped_only_if_its_page_includes_it() {
         let mut pages = InitialPages::default();
         for (resume, at) in [(Some("f"), 5), (Some("p"), 8), (None, 9)] {
-            pages.add(&Page { items: Vec::new(), at: Seq(at), resume: resume.map(Bytes::from) });
+            pages.add(&Page { at: Seq(at), resume: resume.map(Bytes::from), ..Page::default() });
         }
         for (key, seq, included) in [("a", 5, true), ("f", 6, false), ("g", 8, true), ("z", 9, true), ("z", 10, false)]
         {

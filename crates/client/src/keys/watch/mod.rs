@@ -6,7 +6,7 @@
 //! lost or repeated. There is no order between partitions. The keys of a hash tag are in one partition, so their watch is in
 //! order over all of them.
 //!
-//! Changes are not kept for ever. If a watch needs changes that are gone, it ends with [`Error::Compacted`]. A watch
+//! Changes are not kept for ever, and a cluster can be put back to an earlier state. A watch that can't continue exactly ends with [`Error::Compacted`]. A watch
 //! that began with the current values ([`WatchFrom::Current`]) reads them again instead, and reports
 //! [`WatchEvent::Restarted`].
 //!
@@ -20,15 +20,21 @@
 
 mod absence;
 mod connections;
+mod cursor;
 mod events;
 mod initial_values;
+mod lag;
 mod partition;
 mod queue;
+mod reporter;
 mod starts;
 mod subscriber;
+mod target;
 mod view_changes;
 
-pub use events::{Cursor, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
+pub use cursor::{Cursor, LogPosition};
+pub use events::{WatchEvent, WatchFrom, WatchStatus, WatchUpdate};
+pub use target::WatchTarget;
 pub use view_changes::ViewWatch;
 
 use crate::error::Error;
@@ -37,7 +43,7 @@ use crate::keys::retry::NO_MAP;
 use absence::Absences;
 use bytes::Bytes;
 use events::EventBatch;
-use starts::Purpose;
+use starts::{Purpose, Wanted};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 use subscriber::Subscriber;
@@ -53,8 +59,13 @@ use wire::requests::check_key;
 pub struct Watch {
     batches: queue::Receiver,
     /// Events for the caller. Some move the cursor to the position beside them.
-    queue: VecDeque<(WatchEvent, Option<(PartitionId, Seq)>)>,
+    queue: VecDeque<(WatchEvent, Option<(PartitionId, LogPosition)>)>,
+    /// From then on, the watch is not current until these events are taken.
+    queue_outdated_at: Instant,
+    /// [`WatchEvent::Watching`] comes before them.
+    has_watching_waiting: bool,
     cursor: Cursor,
+    loads_values: bool,
     /// The watched prefix, if the keys of namespaces are left out.
     hiding_prefix: Option<Bytes>,
     failure: Option<Error>,
@@ -73,7 +84,8 @@ impl Client {
     /// Starts a watch.
     ///
     /// # Errors
-    /// [`Error::Invalid`]; [`Error::NotDone`] before partitions are assigned.
+    /// [`Error::Invalid`], also if the cursor is for other keys; [`Error::Compacted`] if it is of another cluster; [`Error::NotDone`]
+    /// before partitions are assigned.
     pub fn watch(&self, target: WatchTarget, from: WatchFrom) -> Result<Watch, Error> {
         self.begin_watch(target, from, Purpose::Ordinary)
     }
@@ -102,7 +114,7 @@ impl Client {
     /// # Errors
     /// As [`Client::get`].
     pub async fn position_of(&self, partition: PartitionId) -> Result<Seq, Error> {
-        Ok(initial_values::current_position(self, partition).await?.after)
+        Ok(initial_values::current_position(self, partition).await?.after.seq)
     }
 
     /// The next values of a partition after a key, as [`WatchEvent::Present`], and the key after which more follow. A value that
@@ -133,25 +145,34 @@ impl Client {
             return Err(Error::NotDone { code: ErrorCode::NotBootstrapped, message: NO_MAP.to_owned() });
         }
         let partitions: Vec<PartitionId> = target.partitions(view.partition_count).collect();
-        let cursor = match &from {
-            // Before 0.7, the cursor of a hash tag had all partitions.
-            WatchFrom::After(Cursor { positions }) => {
-                Cursor { positions: partitions.iter().filter_map(|id| Some((*id, *positions.get(id)?))).collect() }
-            }
-            WatchFrom::Now | WatchFrom::Current | WatchFrom::CurrentWithLifetimes => Cursor::default(),
+        let with_lifetimes = from == WatchFrom::CurrentWithLifetimes;
+        let (mut cursor, with_current) = match from {
+            WatchFrom::After(cursor) if purpose == Purpose::Backup => (cursor, false),
+            WatchFrom::After(cursor) => (cursor.fitted(view.cluster, view.partition_count, &target)?, false),
+            WatchFrom::Now => (Cursor::new(view.cluster, &target), false),
+            WatchFrom::Current | WatchFrom::CurrentWithLifetimes => (Cursor::new(view.cluster, &target), true),
         };
+        // The program may have kept values that are deleted by now.
+        let restarted = partitions.iter().filter(|_| cursor.lacks_values);
+        let queue = restarted.map(|partition| (WatchEvent::Restarted { partition: *partition }, None)).collect();
+        cursor.lacks_values |= with_current;
         let hiding_prefix = match &target {
             WatchTarget::Prefix(prefix) if self.hides_namespaces => Some(prefix.clone()),
             _ => None,
         };
         let (sender, batches) = queue::new();
         let (absent, absences) = watch::channel(Absences::default());
-        let subscriber = Subscriber::new(self.while_progressing(), (target, from, purpose), sender, absent.clone());
+        let (client, with_current) = (self.while_progressing(), cursor.lacks_values);
+        let wanted = Wanted { client, target, purpose, with_current, with_lifetimes, batches: sender };
+        let subscriber = Subscriber::new(wanted, &cursor, absent.clone());
         let mut tasks = JoinSet::new();
         tasks.spawn(subscriber.run());
         Ok(Watch {
             batches,
-            queue: VecDeque::new(),
+            queue,
+            queue_outdated_at: Instant::now(),
+            has_watching_waiting: false,
+            loads_values: with_current,
             loading: partitions.iter().copied().filter(|id| !cursor.positions.contains_key(id)).collect(),
             cursor,
             hiding_prefix,
@@ -178,7 +199,7 @@ impl Watch {
             if let Some(event) = self.take_event()? {
                 return Ok(event);
             }
-            self.wait().await;
+            self.wait(None).await;
         }
     }
 
@@ -195,20 +216,37 @@ impl Watch {
             if let Some(event) = self.take_event()? {
                 return Ok(WatchUpdate::Event(event));
             }
-            self.wait().await;
+            let outdated_at = self.absences.borrow().outdated_at;
+            self.wait(outdated_at.filter(|_| status == WatchStatus::Current)).await;
         }
     }
 
-    /// Whether the events so far, with those that have arrived and wait, show the present. A partition that is away is noticed
-    /// within about five seconds, and counts as back once its missed events were taken. From the first call on, that costs a request to each node per second.
+    /// Whether the events that were taken so far show the present. If they don't, that is noticed within about five seconds, and
+    /// lasts until the missed events were taken. From the first call on, that costs a request to each node per second.
     pub fn status(&mut self) -> WatchStatus {
         if let Some((client, partitions, absences)) = self.unconfirmed.take() {
             self.tasks.spawn_on(absence::confirm(client, partitions, absences), &self.runtime);
         }
-        match self.absences.borrow().away_after(self.batches.events_received - self.queue.len() as u64) {
+        self.known_status()
+    }
+
+    /// As [`Watch::status`], but it begins no requests. Without those, a primary that was replaced may go unnoticed.
+    pub fn known_status(&mut self) -> WatchStatus {
+        // Read first: the task queues the missed events before it says that all is well.
+        let absences = *self.absences.borrow_and_update();
+        while self.queue.is_empty()
+            && self.failure.is_none()
+            && let Some(queued) = self.batches.try_next()
+        {
+            self.receive(queued);
+        }
+        let mut outdated_at =
+            absences.outdated_at.into_iter().chain(self.queue.front().map(|_| self.queue_outdated_at));
+        match absences.longest() {
             _ if self.failure.is_some() => WatchStatus::Ended,
             _ if self.is_loading() => WatchStatus::Loading,
-            Some(partition) => WatchStatus::Away { partition },
+            Some((_, partition)) => WatchStatus::Away { partition },
+            None if outdated_at.any(|at| at <= Instant::now()) => WatchStatus::Behind,
             None => WatchStatus::Current,
         }
     }
@@ -227,41 +265,58 @@ impl Watch {
     }
 
     fn take_event(&mut self) -> Result<Option<WatchEvent>, Error> {
+        if std::mem::take(&mut self.has_watching_waiting) {
+            return Ok(Some(WatchEvent::Watching));
+        }
         let Some((event, position)) = self.queue.pop_front() else { return self.failure.clone().map_or(Ok(None), Err) };
         if let WatchEvent::Restarted { partition } = event {
             self.loading.insert(partition);
+            self.cursor.lacks_values = self.loads_values;
         }
-        position.into_iter().for_each(|(partition, seq)| self.advance(partition, seq));
+        position.into_iter().for_each(|(partition, position)| self.advance(partition, position));
         Ok(Some(event))
     }
 
-    fn advance(&mut self, partition: PartitionId, through: Seq) {
-        self.cursor.positions.insert(partition, through);
+    fn advance(&mut self, partition: PartitionId, through: LogPosition) {
+        self.cursor.extend([(partition, through)]);
         self.loading.remove(&partition);
+        self.cursor.lacks_values &= self.is_loading();
     }
 
     /// Waits until there may be an event, a failure or another status.
-    async fn wait(&mut self) {
-        let overdue = self.absences.borrow_and_update().longest().zip(self.absence_max);
+    async fn wait(&mut self, outdated_at: Option<Instant>) {
+        let overdue = self.absences.borrow().longest().zip(self.absence_max);
         let overdue =
             overdue.and_then(|((since, partition), limit)| Some((since.checked_add(limit)?, partition, limit)));
         let (fails_at, partition, limit) = overdue.unwrap_or((Instant::now(), PartitionId::default(), Duration::ZERO));
         tokio::select! {
             biased;
-            batch = self.batches.next() => match batch {
-                Some(Ok(batch)) => self.enqueue(batch),
-                Some(Err(error)) => self.failure = Some(error),
-                None => self.failure = Some(ended_unexpectedly()),
+            queued = self.batches.next() => match queued {
+                Some(queued) => self.receive(queued),
+                None => self.fail(ended_unexpectedly()),
             },
             Ok(()) = self.absences.changed() => {}
+            () = async { sleep_until(outdated_at.unwrap_or(fails_at)).await }, if outdated_at.is_some() => {}
             () = async { sleep_until(fails_at).await }, if overdue.is_some() => {
                 let seconds = limit.as_secs_f64();
                 let message = format!("the watch has heard nothing of {partition} for {seconds} s; resume it from its cursor");
-                self.failure = Some(Error::NotDone { code: ErrorCode::Unavailable, message });
+                self.fail(Error::NotDone { code: ErrorCode::Unavailable, message });
             }
         }
-        if self.failure.is_some() {
-            self.tasks.abort_all();
+    }
+
+    fn fail(&mut self, error: Error) {
+        self.failure = Some(error);
+        self.tasks.abort_all();
+    }
+
+    /// The queue must be empty.
+    fn receive(&mut self, (batch, outdated_at): queue::Queued) {
+        self.queue_outdated_at = outdated_at;
+        match batch {
+            Ok(batch) if batch.events == [WatchEvent::Watching] => self.has_watching_waiting = true,
+            Ok(batch) => self.enqueue(batch),
+            Err(error) => self.fail(error),
         }
     }
 
@@ -272,13 +327,12 @@ impl Watch {
     /// As there.
     pub async fn next_batch(&mut self) -> Result<(PartitionId, Vec<WatchEvent>, Option<Seq>), Error> {
         let EventBatch { partition, events, complete_through } =
-            self.batches.next().await.ok_or_else(ended_unexpectedly)??;
-        Ok((partition, events, complete_through))
+            self.batches.next().await.ok_or_else(ended_unexpectedly)?.0?;
+        Ok((partition, events, complete_through.map(|position| position.seq)))
     }
 
     /// The position after the last event that [`Watch::next`] returned. A later watch can continue from it with
-    /// [`WatchFrom::After`]. It is only complete once the watch [has loaded](Watch::is_loading): a watch that continues from an
-    /// earlier cursor misses current values.
+    /// [`WatchFrom::After`].
     pub fn cursor(&self) -> &Cursor {
         &self.cursor
     }
@@ -297,20 +351,14 @@ impl Watch {
         };
         let mut events = events.into_iter().peekable();
         if events.peek().is_none() {
-            match self.queue.back_mut() {
-                None => self.advance(partition, through),
-                Some((_, position)) if position.is_none_or(|(of, _)| of == partition) => {
-                    *position = Some((partition, through));
-                }
-                Some(_) => {}
-            }
+            self.advance(partition, through);
         }
         // One entry of the log may change several keys. The cursor moves after the last of them.
         while let Some(event) = events.next() {
             let position = match (&event, events.peek()) {
                 (_, None) => Some(through),
                 (WatchEvent::Changed { version, .. }, Some(WatchEvent::Changed { version: next, .. })) => {
-                    (version != next).then_some(*version)
+                    (version != next).then_some(LogPosition { seq: *version, ..through })
                 }
                 _ => None,
             };

@@ -1,9 +1,10 @@
 //! What a watch knows about its partitions. A client may have thousands of watches, so this is kept small.
 
+use super::cursor::LogPosition;
 use super::initial_values::InitialPages;
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{NodeId, PartitionId, Seq};
+use types::{BootId, NodeId, PartitionId, Seq};
 
 /// The pauses before a partition is subscribed again.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -13,6 +14,9 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_millis(250);
 pub(super) struct Partition {
     /// All changes up to this one were handled. `None` until the partition is started.
     pub(super) cursor: Option<Seq>,
+    /// That of the primary that has given out the cursor.
+    pub(super) boot: BootId,
+    pub(super) doubt: Doubt,
     pub(super) initial_pages: InitialPages,
     pub(super) subscription: Option<Subscription>,
     pub(super) was_started: bool,
@@ -20,6 +24,17 @@ pub(super) struct Partition {
     pub(super) was_fed: bool,
     /// How many subscriptions have ended since the partition has reported something.
     pub(super) failures: u8,
+}
+
+/// P84 (cursors know their history): a node has refused the cursor. But so would a primary that was replaced and doesn't know it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Doubt {
+    #[default]
+    None,
+    /// A confirmed read of the partition's position is under way.
+    Asked,
+    /// The primary with this boot ID has answered it, so its next refusal is final.
+    Confirmed(BootId),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,10 +57,14 @@ impl Partition {
     }
 
     /// Moves the cursor. Returns it, unless initial values are ahead of it.
-    pub(super) fn advance(&mut self, through: Seq) -> Option<Seq> {
+    pub(super) fn advance(&mut self, through: Seq) -> Option<LogPosition> {
         self.cursor = Some(through);
         self.initial_pages.reported_through(through);
-        self.initial_pages.is_empty().then_some(through)
+        self.position().filter(|_| self.initial_pages.is_empty())
+    }
+
+    pub(super) fn position(&self) -> Option<LogPosition> {
+        Some(LogPosition { seq: self.cursor?, boot: self.boot })
     }
 }
 
@@ -57,9 +76,13 @@ pub(super) struct Partitions {
 }
 
 impl Partitions {
-    pub(super) fn new(ids: &[PartitionId], cursor_of: impl Fn(PartitionId) -> Option<Seq>) -> Partitions {
-        let partition =
-            |cursor: Option<Seq>| Partition { cursor, was_started: cursor.is_some(), ..Partition::default() };
+    pub(super) fn new(ids: &[PartitionId], cursor_of: impl Fn(PartitionId) -> Option<LogPosition>) -> Partitions {
+        let partition = |cursor: Option<LogPosition>| Partition {
+            cursor: cursor.map(|it| it.seq),
+            boot: cursor.unwrap_or_default().boot,
+            was_started: cursor.is_some(),
+            ..Partition::default()
+        };
         Partitions {
             first: ids.first().map_or(0, |id| id.0),
             all: ids.iter().map(|id| partition(cursor_of(*id))).collect(),

@@ -1,11 +1,14 @@
 //! The events that wait for the caller of a watch. Their number and their size are limited: a value may have a mebibyte.
 
+use super::cursor::LogPosition;
 use super::events::{EventBatch, WatchEvent};
+use super::lag::OUTDATED_AFTER;
 use crate::error::Error;
 use bytes::Bytes;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use types::PartitionId;
 
 /// How many batches may wait.
 const BATCHES_MAX: usize = 64;
@@ -16,37 +19,39 @@ const OVERHEAD_BYTES: usize = 64;
 
 pub(super) type Batch = Result<EventBatch, Error>;
 
+/// With the time from which the watch is outdated while the batch waits.
+pub(super) type Queued = (Batch, Instant);
+
 /// The caller has dropped the watch.
 #[derive(Debug)]
 pub(super) struct Dropped;
 
 #[derive(Clone, Debug)]
 pub(super) struct Sender {
-    batches: mpsc::Sender<Batch>,
+    batches: mpsc::Sender<Queued>,
     /// The bytes that wait. A sender that waits for room reserves none: it may not be polled before others are done.
     waiting: Arc<watch::Sender<usize>>,
-    events_sent: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
 pub(super) struct Receiver {
-    batches: mpsc::Receiver<Batch>,
-    pub(super) events_received: u64,
+    batches: mpsc::Receiver<Queued>,
     waiting: Arc<watch::Sender<usize>>,
 }
 
 pub(super) fn new() -> (Sender, Receiver) {
     let (sender, batches) = mpsc::channel(BATCHES_MAX);
     let waiting = Arc::new(watch::Sender::new(0));
-    (
-        Sender { batches: sender, waiting: waiting.clone(), events_sent: Arc::default() },
-        Receiver { batches, events_received: 0, waiting },
-    )
+    (Sender { batches: sender, waiting: waiting.clone() }, Receiver { batches, waiting })
 }
 
 impl Sender {
     /// Waits until there is room.
     pub(super) async fn send(&self, batch: Batch) -> Result<(), Dropped> {
+        self.send_outdated_at(batch, Instant::now() + OUTDATED_AFTER).await
+    }
+
+    pub(super) async fn send_outdated_at(&self, batch: Batch, outdated_at: Instant) -> Result<(), Dropped> {
         let mut waiting = self.waiting.subscribe();
         let has_room = async { waiting.wait_for(|bytes| *bytes < BYTES_MAX).await.map(drop) };
         tokio::select! {
@@ -56,14 +61,23 @@ impl Sender {
         }
         let bytes = bytes_of(&batch);
         self.waiting.send_modify(|waiting| *waiting += bytes);
-        let count = count_of(&batch);
-        self.batches.send(batch).await.map_err(|_| Dropped)?;
-        self.events_sent.fetch_add(count, Ordering::Relaxed);
-        Ok(())
+        self.batches.send((batch, outdated_at)).await.map_err(|_| Dropped)
     }
 
-    pub(super) fn events_sent(&self) -> u64 {
-        self.events_sent.load(Ordering::Relaxed)
+    /// Whether a send would wait.
+    pub(super) fn is_full(&self) -> bool {
+        self.batches.capacity() == 0 || *self.waiting.borrow() >= BYTES_MAX
+    }
+
+    /// Returns false if there is no place for it.
+    pub(super) fn offer_position(&self, partition: PartitionId, position: LogPosition) -> bool {
+        let batch = EventBatch { partition, events: Vec::new(), complete_through: Some(position) };
+        self.batches.try_send((Ok(batch), Instant::now())).is_ok()
+    }
+
+    /// Waits until a position may have a place.
+    pub(super) async fn has_place(&self) -> Result<(), Dropped> {
+        self.batches.reserve().await.map(drop).map_err(|_| Dropped)
     }
 
     /// Resolves when the caller has dropped the watch.
@@ -74,16 +88,18 @@ impl Sender {
 
 impl Receiver {
     /// `None` if the watch has ended unexpectedly.
-    pub(super) async fn next(&mut self) -> Option<Batch> {
-        let batch = self.batches.recv().await?;
-        self.waiting.send_modify(|waiting| *waiting -= bytes_of(&batch));
-        self.events_received += count_of(&batch);
-        Some(batch)
+    pub(super) async fn next(&mut self) -> Option<Queued> {
+        self.batches.recv().await.inspect(|(batch, _)| self.taken(batch))
     }
-}
 
-fn count_of(batch: &Batch) -> u64 {
-    batch.as_ref().map_or(0, |batch| batch.events.len() as u64)
+    /// `None` if no batch waits.
+    pub(super) fn try_next(&mut self) -> Option<Queued> {
+        self.batches.try_recv().ok().inspect(|(batch, _)| self.taken(batch))
+    }
+
+    fn taken(&self, batch: &Batch) {
+        self.waiting.send_modify(|waiting| *waiting -= bytes_of(batch));
+    }
 }
 
 fn bytes_of(batch: &Batch) -> usize {
@@ -100,7 +116,7 @@ fn bytes_of(batch: &Batch) -> usize {
 mod tests {
     use super::*;
     use futures::FutureExt;
-    use types::{PartitionId, Seq};
+    use types::Seq;
 
     /// Guards against a caller that takes no events and thereby holds any amount of memory, and against a value that never
     /// finds room.

@@ -1,8 +1,8 @@
 //! Finds where each partition of a watch begins, and reports its current values if those are wanted.
 
-use super::events::WatchTarget;
 use super::initial_values::{self, StartPosition};
 use super::queue;
+use super::target::WatchTarget;
 use crate::error::Error;
 use crate::keys::client::Client;
 use futures::FutureExt;

@@ -1,30 +1,47 @@
 //! The task behind a watch: keeps each partition subscribed at its primary, from the partition's cursor on.
 
-use super::absence::{ABSENT_AFTER, Absences, Failures, OUTDATED_AFTER};
+use super::absence::{ABSENT_AFTER, Absences};
 use super::connections::{Arrival, Connections};
-use super::events::{EventBatch, WatchEvent, WatchFrom, WatchTarget};
-use super::initial_values::StartPosition;
-use super::partition::{PAUSE_MAX, Partition, Partitions, Subscription};
-use super::queue;
+use super::cursor::{Cursor, LogPosition};
+use super::events::WatchEvent;
+use super::initial_values::{self, StartPosition};
+use super::lag::{Lag, OUTDATED_AFTER};
+use super::partition::{Doubt, PAUSE_MAX, Partition, Partitions, Subscription};
+use super::queue::Dropped;
+use super::reporter::Reporter;
 use super::starts::{self, Purpose, Starts, Wanted};
+use super::target::WatchTarget;
 use crate::error::Error;
-use crate::keys::client::Client;
 use crate::transport::watch_streams::{NodeEvent, Positions};
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use types::{ErrorCode, Lifetime, NodeId, PartitionId, Seq, View};
+use types::{BootId, ErrorCode, Lifetime, NodeId, PartitionId, Seq, View};
 use wire::v1;
 use wire::watches::window_bytes;
 
 /// How long a replaced primary that is alive may take to send its last position and end the subscription.
 const HANDOVER_MAX: Duration = Duration::from_millis(250);
 
+/// After so many refusals in a row by a node with an older view, the cluster may have been put back to an earlier state.
+const DOUBTED_AFTER_FAILURES: u8 = 8;
+
 /// The watch was dropped or has failed, so this task ends.
 #[derive(Debug)]
 struct Ended;
+
+impl From<Dropped> for Ended {
+    fn from(Dropped: Dropped) -> Ended {
+        Ended
+    }
+}
+
+/// A partition, the cursor that is in [doubt](Doubt), and where a confirmed read has found the partition.
+type Checked = (PartitionId, LogPosition, Result<StartPosition, Error>);
 
 pub(super) struct Subscriber {
     wanted: Wanted,
@@ -39,34 +56,28 @@ pub(super) struct Subscriber {
     unsubscribed: BTreeMap<PartitionId, Instant>,
     /// The view that the subscriptions follow.
     view: Arc<View>,
-    failures: Failures,
-    absences: watch::Sender<Absences>,
+    checks: FuturesUnordered<BoxFuture<'static, Checked>>,
+    reporter: Reporter,
 }
 
 impl Subscriber {
-    pub(super) fn new(
-        client: Client,
-        (target, from, purpose): (WatchTarget, WatchFrom, Purpose),
-        batches: queue::Sender,
-        absences: watch::Sender<Absences>,
-    ) -> Subscriber {
-        let (view, with_lifetimes) = (client.view(), from == WatchFrom::CurrentWithLifetimes);
-        let with_current = with_lifetimes || from == WatchFrom::Current;
-        let cursors = if let WatchFrom::After(cursor) = from { cursor.positions } else { BTreeMap::new() };
-        let watched: Vec<PartitionId> = target.partitions(view.partition_count).collect();
+    /// The partitions that the cursor lacks are started first.
+    pub(super) fn new(wanted: Wanted, cursor: &Cursor, absences: watch::Sender<Absences>) -> Subscriber {
+        let view = wanted.client.view();
+        let watched: Vec<PartitionId> = wanted.target.partitions(view.partition_count).collect();
         let (started, to_start): (Vec<PartitionId>, Vec<PartitionId>) =
-            watched.iter().partition(|id| cursors.contains_key(id));
+            watched.iter().partition(|id| cursor.positions.contains_key(id));
         Subscriber {
-            wanted: Wanted { client, target, purpose, with_current, with_lifetimes, batches },
-            partitions: Partitions::new(&watched, |id| cursors.get(&id).copied()),
-            connections: Connections::new(purpose == Purpose::Ordinary),
+            partitions: Partitions::new(&watched, |id| cursor.position(id)),
+            connections: Connections::new(wanted.purpose == Purpose::Ordinary),
             last_number: 0,
             never_started: to_start.len(),
-            starts: Starts::new(to_start, purpose),
+            starts: Starts::new(to_start, wanted.purpose),
+            reporter: Reporter::new(wanted.batches.clone(), absences, Lag::of_resumed(&started)),
             unsubscribed: started.into_iter().map(|id| (id, Instant::now())).collect(),
             view,
-            failures: Failures::default(),
-            absences,
+            checks: FuturesUnordered::new(),
+            wanted,
         }
     }
 
@@ -86,11 +97,15 @@ impl Subscriber {
             if view.epoch > self.view.epoch {
                 self.follow_view(&view);
             }
-            if self.absences.borrow().unconfirmed.is_some() {
-                self.unsubscribed.keys().for_each(|id| self.failures.note_behind(*id));
+            if self.reporter.is_unconfirmed() {
+                self.unsubscribed.keys().for_each(|id| self.reporter.failures.note_behind(*id));
             }
+            self.unsubscribed.keys().for_each(|id| self.reporter.lag.note_not_live(*id));
             self.subscribe_due(&view).await?;
-            self.publish_failures();
+            if self.connections.is_idle() {
+                self.reporter.lag.note_all_handled();
+            }
+            self.reporter.publish();
             let next_due = self.unsubscribed.values().min().copied();
             tokio::select! {
                 Some(started) = self.starts.next(&self.wanted) => match started {
@@ -98,30 +113,16 @@ impl Subscriber {
                     Err(error) => return self.fail(error).await,
                 },
                 Some(arrival) = self.connections.next() => self.handle(arrival).await?,
+                Some(checked) = self.checks.next() => self.checked(checked).await?,
                 () = views.newer_than(view.epoch) => {}
                 () = tokio::time::sleep_until(next_due.unwrap_or_else(Instant::now)), if next_due.is_some() => {}
-                () = self.wanted.batches.closed() => return Err(Ended),
+                Dropped = self.reporter.until_dropped() => return Err(Ended),
             }
         }
     }
 
-    fn publish_failures(&self) {
-        let (absence, events_sent) = (self.failures.longest(), self.wanted.batches.events_sent());
-        self.absences.send_if_modified(|all| all.set_unsubscribed(absence, events_sent));
-    }
-
-    async fn report(
-        &mut self,
-        partition: PartitionId,
-        events: Vec<WatchEvent>,
-        complete_through: Option<Seq>,
-    ) -> Result<(), Ended> {
-        let batch = EventBatch { partition, events, complete_through };
-        self.wanted.batches.send(Ok(batch)).await.map_err(|_| Ended)
-    }
-
     async fn report_watching(&mut self) -> Result<(), Ended> {
-        self.report(PartitionId::default(), vec![WatchEvent::Watching], None).await
+        Ok(self.reporter.report(PartitionId::default(), vec![WatchEvent::Watching], None).await?)
     }
 
     async fn fail(&mut self, error: Error) -> Result<(), Ended> {
@@ -132,16 +133,16 @@ impl Subscriber {
 
     async fn partitions_started(&mut self, started: starts::Positions) -> Result<(), Ended> {
         if started.not_before.elapsed() >= OUTDATED_AFTER {
-            started.of.iter().for_each(|(id, _)| self.failures.note_behind(*id));
-            self.publish_failures();
+            started.of.iter().for_each(|(id, _)| self.reporter.failures.note_behind(*id));
+            self.reporter.publish();
         }
         for (id, StartPosition { after, pages }) in started.of {
             let Some(partition) = self.partitions.get_mut(id) else { continue };
             let complete_through = pages.is_empty().then_some(after);
-            (partition.cursor, partition.initial_pages) = (Some(after), pages);
+            (partition.cursor, partition.boot, partition.initial_pages) = (Some(after.seq), after.boot, pages);
             self.unsubscribed.insert(id, Instant::now());
             let is_first_start = !std::mem::replace(&mut partition.was_started, true);
-            self.report(id, Vec::new(), complete_through).await?;
+            self.reporter.report(id, Vec::new(), complete_through).await?;
             self.never_started -= usize::from(is_first_start);
             if is_first_start && self.never_started == 0 {
                 self.report_watching().await?;
@@ -168,16 +169,24 @@ impl Subscriber {
             let Some(partition) = self.partitions.get_mut(id) else { continue };
             let Some(after) = partition.cursor else { continue };
             partition.subscription = None;
+            self.reporter.lag.note_not_live(id);
+            // P42 (one history): a backup has its own check.
+            let boot = if self.wanted.purpose == Purpose::Backup { BootId::UNKNOWN } else { partition.boot };
             let primary = view.configuration(id).and_then(|configuration| configuration.primary());
             let Some(node) = primary.filter(|node| view.nodes.contains_key(node)) else {
                 self.unsubscribed.insert(id, now + PAUSE_MAX);
-                self.failures.note(id, now);
+                self.reporter.failures.note(id, now);
                 continue;
             };
             self.unsubscribed.remove(&id);
             self.last_number += 1;
             let number = self.last_number;
-            by_node.entry(node).or_default().push(v1::Subscription { number, partition: id.0, after: after.0 });
+            by_node.entry(node).or_default().push(v1::Subscription {
+                number,
+                partition: id.0,
+                after: after.0,
+                boot: boot.0,
+            });
         }
         for (node, subscriptions) in by_node {
             let numbers: Vec<_> = subscriptions.iter().map(|s| (PartitionId(s.partition), s.number)).collect();
@@ -227,14 +236,14 @@ impl Subscriber {
         self.connections.close(connection);
         for (id, partition) in self.partitions.at(connection) {
             self.unsubscribed.insert(id, partition.unsubscribe());
-            self.failures.note(id, heard_at);
+            self.reporter.failures.note(id, heard_at);
         }
         self.wanted.client.views().request_refresh();
     }
 
     fn subscription_ended(&mut self, id: PartitionId) {
         self.unsubscribed.extend(self.partitions.get_mut(id).map(|partition| (id, partition.unsubscribe())));
-        self.failures.note(id, Instant::now());
+        self.reporter.failures.note(id, Instant::now());
         self.wanted.client.views().request_refresh();
     }
 
@@ -244,11 +253,11 @@ impl Subscriber {
         match event {
             NodeEvent::Batch(batch) => self.handle_batch(connection, batch).await?,
             NodeEvent::Progress(positions) => {
-                self.advance_live(connection, &positions).await?;
+                self.advance_live(connection, &positions);
                 self.connections.seat(connection).into_iter().for_each(|seat| seat.handled_progress());
             }
             NodeEvent::Ended(positions) => {
-                self.advance_live(connection, &positions).await?.into_iter().for_each(|id| self.subscription_ended(id));
+                self.advance_live(connection, &positions).into_iter().for_each(|id| self.subscription_ended(id));
             }
             NodeEvent::Disconnected { why, heard_at } => self.disconnected(connection, &why, heard_at),
             NodeEvent::Refused(code, message) => {
@@ -264,36 +273,35 @@ impl Subscriber {
     }
 
     /// P77 (shared watch streams): returns the partitions for which these positions count.
-    async fn advance_live(&mut self, connection: u64, positions: &Positions) -> Result<Vec<PartitionId>, Ended> {
+    fn advance_live(&mut self, connection: u64, positions: &Positions) -> Vec<PartitionId> {
         let is_live = |partition: &Partition| partition.subscription.is_some_and(|it| it.is_live);
-        let (mut live, mut moved) = (Vec::new(), Vec::new());
+        let mut live = Vec::new();
         for (id, partition) in self.partitions.at(connection).filter(|(_, partition)| is_live(partition)) {
             let Some(through) = positions.get(&id).copied() else { continue };
             live.push(id);
-            if partition.cursor < Some(through) {
-                moved.push((id, partition.advance(through)));
+            if partition.cursor < Some(through)
+                && let Some(position) = partition.advance(through)
+            {
+                self.reporter.report_position(id, position);
             }
         }
-        for (id, complete_through) in moved {
-            self.report(id, Vec::new(), complete_through).await?;
-        }
-        Ok(live)
+        live
     }
 
     async fn handle_batch(&mut self, connection: u64, batch: v1::WatchBatch) -> Result<(), Ended> {
         self.wanted.client.views().heard_of(batch.epoch);
         let bytes = batch.parts.iter().map(window_bytes).sum();
         for part in batch.parts {
-            self.handle_changes(connection, part).await?;
+            self.handle_changes(connection, part, batch.epoch).await?;
         }
         let is_shared = self.connections.seat(connection).map(|seat| seat.handled(bytes)).is_some();
         let subscription = |id| self.partitions.subscription(id).filter(|it| it.connection == connection);
         let works = |it: Subscription| if is_shared { it.is_live } else { it.since.elapsed() >= ABSENT_AFTER };
-        self.failures.retain(|id| subscription(id).is_some_and(works));
+        self.reporter.failures.retain(|id| subscription(id).is_some_and(works));
         Ok(())
     }
 
-    async fn handle_changes(&mut self, connection: u64, part: v1::WatchPart) -> Result<(), Ended> {
+    async fn handle_changes(&mut self, connection: u64, part: v1::WatchPart, epoch: u64) -> Result<(), Ended> {
         use v1::watch_part::End;
         let (id, is_shared) = (PartitionId(part.partition), part.watch != 0);
         let Some(partition) = self.partitions.get_mut(id) else { return Ok(()) };
@@ -324,32 +332,101 @@ impl Subscriber {
         let pages = &partition.initial_pages;
         let is_new = |change: &v1::WatchedChange| !pages.include(&change.key, Seq(change.version));
         let events: Vec<WatchEvent> = part.changes.into_iter().filter(is_new).map(changed).collect();
+        let before = partition.position();
+        if part.end.is_none() && part.boot != 0 {
+            partition.boot = BootId(part.boot);
+        }
         let complete_through = partition.advance(Seq(part.through));
+        let has_moved = partition.position() != before;
         partition.was_fed = true;
         match part.end {
-            None => partition.failures = 0,
+            None => {
+                partition.failures = 0;
+                if let Doubt::Confirmed(_) = partition.doubt {
+                    partition.doubt = Doubt::None;
+                }
+            }
+            Some(End::Diverged(boot)) if partition.doubt == Doubt::Confirmed(BootId(boot)) => {
+                return self.lost(id, other_history(id, cursor)).await;
+            }
+            Some(End::Diverged(_)) => self.refused(id, true),
             Some(End::Error(error)) => {
                 tracing::debug!(partition = %id, message = error.message, "a subscription ended");
-                self.subscription_ended(id);
+                let is_beyond = ErrorCode::from_number(error.code) == ErrorCode::Invalid;
+                let is_put_back = epoch < self.view.epoch.0 && partition.failures == DOUBTED_AFTER_FAILURES;
+                self.refused(id, !is_backup && (is_beyond || is_put_back));
             }
-            Some(End::Compacted(oldest)) => return self.compacted(id, cursor, Seq(oldest)).await,
+            Some(End::Compacted(oldest)) => {
+                let why =
+                    format!("compacted at {}: the changes of {id} after {cursor} are no longer kept", Seq(oldest));
+                return self.lost(id, why).await;
+            }
         }
-        if is_shared && part.through == cursor.0 {
-            return Ok(());
+        if !is_shared || !events.is_empty() {
+            self.reporter.report(id, events, complete_through).await?;
+        } else if let Some(position) = complete_through.filter(|_| has_moved) {
+            self.reporter.report_position(id, position);
         }
-        self.report(id, events, complete_through).await
+        // Only now, so that the events that it had lacked count as outdated. A stream that isn't shared doesn't tell what is live.
+        match self.partitions.subscription(id).is_some_and(|it| it.is_live || !is_shared) {
+            true => self.reporter.lag.note_live(id),
+            false => self.reporter.lag.note_not_live(id),
+        }
+        Ok(())
     }
 
-    /// Handles that the changes after the cursor are no longer kept.
-    async fn compacted(&mut self, id: PartitionId, after: Seq, oldest: Seq) -> Result<(), Ended> {
+    // ------------------------------------------------------------------------------------------------ cursors that don't fit
+
+    /// A node has ended the subscription. If it casts doubt on the cursor, a confirmed read begins.
+    fn refused(&mut self, id: PartitionId, is_doubted: bool) {
+        self.subscription_ended(id);
+        let Some(partition) = self.partitions.get_mut(id).filter(|it| is_doubted && it.doubt != Doubt::Asked) else {
+            return;
+        };
+        let (client, cursor) = (self.wanted.client.clone(), partition.position().unwrap_or_default());
+        partition.doubt = Doubt::Asked;
+        self.checks.push(Box::pin(async move {
+            (id, cursor, initial_values::insist(|| initial_values::current_position(&client, id)).await)
+        }));
+    }
+
+    async fn checked(&mut self, (id, cursor, read): Checked) -> Result<(), Ended> {
+        let end = match read {
+            Ok(start) => start.after,
+            Err(error) => return self.fail(error).await,
+        };
+        let Some(partition) = self.partitions.get_mut(id) else { return Ok(()) };
+        partition.doubt = Doubt::None;
+        if partition.position() != Some(cursor) || partition.subscription.is_some_and(|it| it.is_live) {
+            return Ok(());
+        }
+        if end.seq < cursor.seq {
+            return self.lost(id, other_history(id, cursor.seq)).await;
+        }
+        // Only the answer to a subscription that is sent from now on is final.
+        partition.doubt = Doubt::Confirmed(end.boot);
+        self.unsubscribed.insert(id, partition.unsubscribe());
+        Ok(())
+    }
+
+    /// Handles that the partition can't continue at its cursor.
+    async fn lost(&mut self, id: PartitionId, why: String) -> Result<(), Ended> {
         if !self.wanted.with_current && self.wanted.purpose != Purpose::Backup {
-            return self.fail(Error::Compacted { partition: id, after, oldest }).await;
+            return self
+                .fail(Error::Compacted { message: format!("{why}; start again from the current values") })
+                .await;
         }
         if let Some(partition) = self.partitions.get_mut(id) {
             *partition = Partition { was_started: partition.was_started, was_fed: true, ..Partition::default() };
         }
         self.unsubscribed.remove(&id);
         self.starts.start_again(id);
-        self.report(id, vec![WatchEvent::Restarted { partition: id }], None).await
+        Ok(self.reporter.report(id, vec![WatchEvent::Restarted { partition: id }], None).await?)
     }
+}
+
+fn other_history(partition: PartitionId, cursor: Seq) -> String {
+    format!(
+        "the cursor's position {cursor} is not in the history of {partition}: the cluster has lost data, or is another one"
+    )
 }

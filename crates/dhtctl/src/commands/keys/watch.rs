@@ -6,14 +6,18 @@ use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, Lines};
 use bytes::Bytes;
 use clap::Args;
-use client::{Client, Cursor, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
+use client::{Client, Cursor, Error, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
 use daemon::{Exit, Failure};
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::{MissedTickBehavior, interval};
 use types::{Seq, View};
+
+/// A watch that is killed repeats the changes of about this time.
+const SAVE_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -22,7 +26,8 @@ use types::{Seq, View};
                   raw, it is only the value.\n\n\
                   Every change is printed once. The changes of one key are in order; there is no order between keys.\n\n\
                   Changes are not kept for ever. If those after --from or --cursor are gone, the command fails with \
-                  `compacted at …`. Start again with --with-current."
+                  `compacted at …`. It also fails if the cursor is of another cluster or of other keys. Delete the \
+                  file then, and start again with --with-current."
 )]
 pub(crate) struct WatchFlags {
     /// The key to watch.
@@ -40,7 +45,7 @@ pub(crate) struct WatchFlags {
     /// Begin with the current values, followed by every change.
     #[arg(long)]
     with_current: bool,
-    /// Save the position in this file at the end, and continue from it the next time. `dhtctl list` writes such a file too.
+    /// Save the position in this file every second, and continue from it the next time. `dhtctl list` writes such a file too.
     #[arg(long, value_name = "FILE")]
     cursor: Option<PathBuf>,
     /// Stop after this many lines.
@@ -65,60 +70,99 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: WatchFlags) -> Result<Exit
         (_, _, Some(cursor)) => WatchFrom::After(cursor),
         (WatchTarget::Key(key), Some(version), None) => {
             let partition = client.view().partition_of(key);
-            WatchFrom::After(Cursor { positions: BTreeMap::from([(partition, Seq(version))]) })
+            WatchFrom::After(Cursor::at([(partition, Seq(version))]))
         }
         _ if flags.with_current => WatchFrom::Current,
         _ => WatchFrom::Now,
     };
-    let mut watch = client.watch(what, from).map_err(to_failure)?;
-    let stop = daemon::shutdown::requested(false);
-    tokio::pin!(stop);
-    let ended = tokio::select! {
-        ended = print(globals.output, &mut watch, flags.limit) => ended,
-        // Not an error: the cursor is saved below.
-        _ = &mut stop => Ok(Exit::Done),
-    };
-    if let Some(path) = &flags.cursor {
-        cursor_file::write(path, watch.cursor())?;
+    let cursor_path = flags.cursor.as_deref();
+    let loads_again = matches!(&from, WatchFrom::After(cursor) if cursor.lacks_values());
+    let watch = client.watch(what, from).map_err(|error| failure(error, cursor_path))?;
+    if loads_again {
+        output::note("the last run had not printed all current values; they follow again");
     }
-    ended
+    Printer { watch, format: globals.output, cursor_path, saved: None, loads_again }.run(flags.limit).await
 }
 
-async fn print(format: Format, watch: &mut Watch, limit: Option<u64>) -> Result<Exit, Failure> {
-    let mut lines = Lines::new();
-    let (mut printed, mut is_away) = (0, false);
-    while limit.is_none_or(|limit| printed < limit) {
-        let event = match watch.next_update().await.map_err(to_failure)? {
-            WatchUpdate::Event(event) => event,
-            WatchUpdate::Status(WatchStatus::Away { partition, .. }) if !is_away => {
-                is_away = true;
-                output::note(&format!("{partition} is away; its changes follow when it is back"));
-                continue;
-            }
-            WatchUpdate::Status(WatchStatus::Current) if is_away => {
-                is_away = false;
-                output::note("all partitions are back");
-                continue;
-            }
-            _ => continue,
-        };
-        match &event {
-            WatchEvent::Watching => output::note("watching"),
-            WatchEvent::Restarted { partition } => {
-                output::note(&format!("changes of {partition} were lost; its current values follow"));
-            }
-            WatchEvent::Present { .. } | WatchEvent::Changed { .. } => printed += 1,
-        }
-        let is_read = match line(format, &event) {
-            // Each change must appear at once.
-            Some(line) => lines.line(&line)? && lines.flush()?,
-            None => true,
-        };
-        if !is_read {
-            break;
-        }
+/// Names the file that is in the way.
+fn failure(mut error: Error, cursor_path: Option<&Path>) -> Failure {
+    if let (Error::Compacted { message } | Error::Invalid(message), Some(path)) = (&mut error, cursor_path) {
+        message.push_str(&format!(": delete {}, and give --with-current", path.display()));
     }
-    Ok(Exit::Done)
+    to_failure(error)
+}
+
+struct Printer<'a> {
+    watch: Watch,
+    format: Format,
+    cursor_path: Option<&'a Path>,
+    saved: Option<Cursor>,
+    /// Until it is set up, the watch restarts all partitions.
+    loads_again: bool,
+}
+
+impl Printer<'_> {
+    /// Call it only when all events that were taken are printed.
+    fn save(&mut self) -> Result<(), Failure> {
+        if let Some(path) = self.cursor_path.filter(|_| self.saved.as_ref() != Some(self.watch.cursor())) {
+            cursor_file::write(path, self.saved.insert(self.watch.cursor().clone()))?;
+        }
+        Ok(())
+    }
+
+    async fn run(mut self, limit: Option<u64>) -> Result<Exit, Failure> {
+        let (mut lines, mut printed, mut is_away) = (Lines::new(), 0, false);
+        let (stop, mut saves) = (daemon::shutdown::requested(false), interval(SAVE_EVERY));
+        saves.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        tokio::pin!(stop);
+        self.save()?;
+        while limit.is_none_or(|limit| printed < limit) {
+            let update = tokio::select! {
+                biased;
+                _ = &mut stop => break,
+                _ = saves.tick() => {
+                    self.save()?;
+                    continue;
+                }
+                update = self.watch.next_update() => update,
+            };
+            let event = match update {
+                Ok(WatchUpdate::Event(event)) => event,
+                Ok(WatchUpdate::Status(WatchStatus::Away { partition, .. })) if !is_away => {
+                    is_away = true;
+                    output::note(&format!("{partition} is away; its changes follow when it is back"));
+                    continue;
+                }
+                Ok(WatchUpdate::Status(WatchStatus::Current)) if is_away => {
+                    is_away = false;
+                    output::note("all partitions are back");
+                    continue;
+                }
+                Ok(_) => continue,
+                Err(error) => return self.save().and(Err(failure(error, self.cursor_path))),
+            };
+            match &event {
+                WatchEvent::Watching => {
+                    self.save()?;
+                    self.loads_again = false;
+                    output::note("watching");
+                }
+                WatchEvent::Restarted { .. } if self.loads_again => {}
+                WatchEvent::Restarted { partition } => {
+                    output::note(&format!("changes of {partition} were lost; its current values follow"));
+                }
+                WatchEvent::Present { .. } | WatchEvent::Changed { .. } => printed += 1,
+            }
+            // Each change must appear at once.
+            if let Some(line) = line(self.format, &event)
+                && !(lines.line(&line)? && lines.flush()?)
+            {
+                // The cursor is after a line that was not read, so it is not saved.
+                return Ok(Exit::Done);
+            }
+        }
+        self.save().map(|()| Exit::Done)
+    }
 }
 
 fn line(format: Format, event: &WatchEvent) -> Option<Vec<u8>> {

@@ -110,6 +110,7 @@ pub(crate) fn record(key: &RecordKey, record: &Record) -> String {
             let attempt = AttemptId::from_name(&key.name).map_or("?".into(), |attempt| attempt.to_string());
             format!("{:?} {attempt}@{}", key.kind, record.seq)
         }
+        RecordKind::Boot => format!("boot IDs@{}", record.seq),
         RecordKind::Fence => fence(key, Some(&record.value)),
     }
 }
@@ -253,6 +254,7 @@ pub(crate) fn changes(changes: &Result<CommittedChanges, FeedError>) -> String {
         }
         Err(FeedError::Compacted(oldest)) => format!("an error: the oldest entry is {oldest}"),
         Err(FeedError::Beyond(end)) => format!("an error: only {end} is committed"),
+        Err(FeedError::Diverged(_)) => "an error: another history".to_owned(),
         Err(FeedError::Refused(code)) => format!("an error: {code:?}"),
     }
 }

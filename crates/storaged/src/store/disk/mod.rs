@@ -212,7 +212,13 @@ mod tests {
         config.engine = Some(Arc::new(MemoryEngine::new()));
         let (disk, directory) = open(&config).await;
         let incarnation = disk.identity.incarnation;
-        let accepted = AcceptedIdentity { cluster: CLUSTER, node: NodeId(1), incarnation, accepted_at: Epoch(1) };
+        let accepted = AcceptedIdentity {
+            cluster: CLUSTER,
+            node: NodeId(1),
+            incarnation,
+            accepted_at: Epoch(1),
+            boot: types::BootId(7),
+        };
         let joined = disk.join(&directory, &accepted, view(2)).await.unwrap();
         for (before, now) in [(2, 3), (4, 5)] {
             let written = shared_log::write_view(joined.log.as_ref(), Some(&view(before)), &view(now)).await;
