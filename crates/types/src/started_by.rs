@@ -1,7 +1,7 @@
 //! How a server was started.
 
 /// How a server was started, so that operators can be told how to start it again.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub enum StartedBy {
     /// By something else than the following.
     #[default]

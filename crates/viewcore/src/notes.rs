@@ -1,14 +1,15 @@
 //! P62 (lasting knowledge): the notes that a leader stores for its successor.
 //!
 //! A new leader learns the current state from heartbeats and reports. They don't say what happened earlier: since when a node has been
-//! dead, how often a node has stalled or crashed, which group it is in, and which fronts there were. So the
-//! leader keeps [`Notes`] in the [`Roster`](crate::tasks::Roster), which all members exchange and store.
+//! dead, how often a node has stalled or crashed, which group it is in, how a dead server was started, and which fronts there
+//! were. So the leader keeps [`Notes`] in the [`Roster`](crate::tasks::Roster), which all members exchange and store.
 //!
 //! Notes are not in the Raft log, so those of the last second can be lost. Safety depends on none of them.
 
 use crate::stalls::Stalls;
 use serde::{Deserialize, Serialize};
-use types::NodeId;
+use std::collections::BTreeMap;
+use types::{NodeId, StartedBy};
 
 /// A wall clock that has moved against the steady clock by less than this has not jumped.
 const DRIFT_MAX_MS: u64 = 2_000;
@@ -31,6 +32,28 @@ pub struct Notes {
     pub written: Moment,
     pub nodes: Vec<NodeNotes>,
     pub fronts: Vec<FrontNotes>,
+    #[serde(default)]
+    pub starts: Starts,
+}
+
+/// How a server was started, and with which flags.
+pub type Start = (StartedBy, Vec<String>);
+
+/// How the servers were last started. Only a running server says so, but operators need it when the server is dead.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Starts {
+    pub nodes: BTreeMap<NodeId, Start>,
+    /// By their Raft IDs.
+    pub viewleaders: BTreeMap<u64, ViewleaderNotes>,
+}
+
+/// The settings of a viewleader. Those of a storage node are in the view.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ViewleaderNotes {
+    pub name: String,
+    pub zone: String,
+    pub http_addresses: Vec<String>,
+    pub start: Start,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -67,7 +90,7 @@ impl Notes {
     pub fn differ_from(&self, stored: &Notes) -> bool {
         let expected_ms = stored.written.convert(stored.written.steady_ms, self.written);
         let has_deaths = self.nodes.iter().any(|notes| notes.dead_since_ms.is_some());
-        (&self.nodes, &self.fronts) != (&stored.nodes, &stored.fronts)
+        (&self.nodes, &self.fronts, &self.starts) != (&stored.nodes, &stored.fronts, &stored.starts)
             || expected_ms.abs_diff(stored.written.steady_ms) > DRIFT_MAX_MS
             || has_deaths && self.written.steady_ms.saturating_sub(expected_ms) >= REFRESH_MS
     }

@@ -19,6 +19,7 @@ use types::placement::Outlook;
 use types::rebalance::Moves;
 use types::{BootNonce, NodeId, StartedBy};
 use viewcore::leader::NewStart;
+use viewcore::notes::Start;
 use viewcore::{
     Cause, ClusterState, Command, Effect, Event, Heartbeat, Leader, LeaderSettings, Refusal, Sickness, Traffic,
 };
@@ -36,9 +37,6 @@ const INLINE_PLAN_PARTITIONS_MAX: u32 = 256;
 
 /// Distinguishes several sessions of one node.
 pub(crate) type SessionNumber = u64;
-
-/// How a storage node was started, and with which flags.
-pub(crate) type Start = (StartedBy, Vec<String>);
 
 /// A message to the leader's task.
 #[allow(clippy::large_enum_variant, reason = "nearly all are heartbeats")]
@@ -81,8 +79,6 @@ pub(crate) struct LeaderMemory {
     /// For how long this member has been the leader.
     pub(crate) leading_ms: u64,
     pub(crate) traffic: Traffic,
-    /// How each node was started, if it has reported that to this leader.
-    pub(crate) started_by: BTreeMap<NodeId, Start>,
 }
 
 impl LeaderMemory {
@@ -191,7 +187,7 @@ async fn lead_once(
         findings,
         history: history.clone(),
         traffic: Traffic::default(),
-        started_by: BTreeMap::new(),
+        started_by: notes.starts.nodes,
     };
     history.begin_leading(group.state().borrow().view());
     tracing::info!(epoch = %task.state.borrow().epoch(), "leading the group");
@@ -243,7 +239,7 @@ impl Task {
                 }
                 _ = note.tick() => {
                     let nodes = self.leader.notes(&self.state.borrow());
-                    self.tasks.note(nodes);
+                    self.tasks.note(nodes, self.started_by.clone());
                 }
                 // An error means that this member is stopping. Then this task is dropped too.
                 Ok(()) = changes.changed() => self.step(Event::Changed),
@@ -269,7 +265,10 @@ impl Task {
             LeaderInput::SessionBegan { node, restarted, started_by, session, superseded } => {
                 self.started_by
                     .retain(|node, _| self.sessions.contains_key(node) || self.state.borrow().node(*node).is_some());
-                self.started_by.insert(node, started_by);
+                // Only a command repeats the flags. Those of hundreds of nodes would bloat the notes.
+                let (started_by, flags) = started_by;
+                let flags = if matches!(started_by, StartedBy::Command { .. }) { flags } else { Vec::new() };
+                self.started_by.insert(node, (started_by, flags));
                 if let Some((_, older)) = self.sessions.insert(node, (session, superseded)) {
                     older.cancel();
                 }
@@ -299,7 +298,6 @@ impl Task {
                     now_ms: self.now_ms(),
                     leading_ms: self.now_ms() - self.began_ms,
                     traffic: self.traffic.clone(),
-                    started_by: self.started_by.clone(),
                 });
             }
         }

@@ -4,12 +4,14 @@
 
 use daemon::DataDirectory;
 use daemon::agreed_clock::AgreedClock;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use types::NodeId;
 use types::health::{Program, Task};
-use viewcore::notes::{Moment, NodeNotes, Notes};
+use viewcore::notes::{Moment, NodeNotes, Notes, Start, Starts, ViewleaderNotes};
 use viewcore::tasks::{Programs, Roster};
 
 const FILE: &str = "tasks";
@@ -57,17 +59,37 @@ impl TaskKeeper {
         (notes, now)
     }
 
-    /// P39 (an address is no identity): clears the notes, so that a copy of a cluster does not report the original's fronts as dead.
+    /// P39 (an address is no identity): clears the notes, so that a copy of a cluster names neither the original's fronts
+    /// nor its data directories.
     pub(crate) fn forget_notes(&self) {
         self.change(|roster, _, agreed_ms| roster.set_notes(String::new(), agreed_ms));
     }
 
     /// P62 (lasting knowledge): brings the notes up to date. Only the leader does that.
-    pub(crate) fn note(&self, nodes: Vec<NodeNotes>) {
+    pub(crate) fn note(&self, nodes: Vec<NodeNotes>, node_starts: BTreeMap<NodeId, Start>) {
+        self.change_notes(|notes, programs| {
+            (notes.written, notes.nodes, notes.fronts) = (self.moment(), nodes, programs.notes(self.now_ms()));
+            notes.starts.nodes = node_starts;
+        });
+    }
+
+    /// As [`TaskKeeper::note`], for the members of the group.
+    pub(crate) fn note_viewleaders(&self, viewleaders: BTreeMap<u64, ViewleaderNotes>) {
+        self.change_notes(|notes, _| notes.starts.viewleaders = viewleaders);
+    }
+
+    /// How the servers were started, as the last leader has noted it.
+    pub(crate) fn starts(&self) -> Starts {
+        stored_notes(&self.lock().0).starts
+    }
+
+    fn change_notes(&self, change: impl FnOnce(&mut Notes, &Programs)) {
         self.change(|roster, programs, agreed_ms| {
-            let notes = Notes { written: self.moment(), nodes, fronts: programs.notes(self.now_ms()) };
+            let stored = stored_notes(roster);
+            let mut notes = stored.clone();
+            change(&mut notes, programs);
             let text = || serde_json::to_string(&notes).expect("notes have only numbers and text");
-            notes.differ_from(&stored_notes(roster)) && roster.set_notes(text(), agreed_ms)
+            notes.differ_from(&stored) && roster.set_notes(text(), agreed_ms)
         });
     }
 

@@ -111,7 +111,7 @@ impl Viewleaders {
     fn take_notes(&mut self, ctx: &Context) {
         let (Some(leader), written) = (&self.leader, self.moment(ctx)) else { return };
         let (nodes, fronts) = (leader.notes(&self.state), self.programs.notes(written.steady_ms));
-        self.notes.push_front(Notes { written, nodes, fronts });
+        self.notes.push_front(Notes { written, nodes, fronts, ..Notes::default() });
         self.notes.truncate(NOTES_MISSED_MAX + 1);
     }
 

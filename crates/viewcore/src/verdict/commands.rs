@@ -18,20 +18,20 @@ pub(super) fn restart_node(facts: &Facts, node: &Node) -> Option<String> {
             Some(format!("{} --leaders={}", command("storaged", data_dir, known, &node.flags), leaders(facts)))
         }
         StartedBy::Systemd => Some("sudo systemctl restart storaged".to_owned()),
-        // It died before the present leader was elected. The others were probably started in the same way.
-        StartedBy::Unknown => uses_systemd(facts).then(|| "sudo systemctl restart storaged".to_owned()),
+        // A guess could start a new, empty node.
+        StartedBy::Unknown => None,
     }
 }
 
 /// Starts a viewleader again. `None` if only the operator knows how.
-pub(super) fn restart_viewleader(facts: &Facts, viewleader: &Viewleader) -> Option<String> {
+pub(super) fn restart_viewleader(viewleader: &Viewleader) -> Option<String> {
     match &viewleader.started_by {
         StartedBy::Command { data_dir } => {
             let Viewleader { name, address, http_address, flags, .. } = viewleader;
             Some(command("viewleader", data_dir, [("name", name), ("listen", address), ("http", http_address)], flags))
         }
         StartedBy::Systemd => Some("sudo systemctl restart viewleader".to_owned()),
-        StartedBy::Unknown => uses_systemd(facts).then(|| "sudo systemctl restart viewleader".to_owned()),
+        StartedBy::Unknown => None,
     }
 }
 

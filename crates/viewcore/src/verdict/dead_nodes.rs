@@ -18,6 +18,7 @@ pub(super) fn node_dead(facts: &Facts) -> Option<Verdict> {
     }
     let waited_for = Vec::from_iter(waited_for(facts));
     let remove = format!("dhtctl node remove {}", arguments(waited_for.iter().copied()));
+    let (they, them) = if waited_for.len() == 1 { ("it", "it") } else { ("they", "them") };
     let (names, are) = named(facts.dead());
     let users = what_users_notice(facts);
     let held = facts.concessions.iter().find(|trouble| trouble.severity > Severity::Notice);
@@ -34,26 +35,27 @@ pub(super) fn node_dead(facts: &Facts) -> Option<Verdict> {
         let claims = Claims { is_rebuilding: true, ..Claims::default() };
         let verdict = said(Level::Care, claims.in_words(format!("{names} {are} being replaced.")), meaning);
         let watch = "dhtctl rebalance status --watch";
-        return Some(match waited_for.len() {
-            0 => verdict.advise("Nothing to do. To watch it in a terminal:", watch),
-            count => verdict
-                .advise("To watch it in a terminal:", watch)
-                .then(format!("If {} won't come back: {remove}", if count == 1 { "it" } else { "they" })),
-        });
+        let Some(node) = waited_for.first() else {
+            return Some(verdict.advise("Nothing to do. To watch it in a terminal:", watch));
+        };
+        let command = restart_node(facts, node).map(|command| format!(" with `{command}`")).unwrap_or_default();
+        let start = format!("You can still start {} again{}{command}.", node.id, host(facts, &node.address));
+        let verdict = verdict.advise("To watch it in a terminal:", watch);
+        return Some(verdict.then(format!("{start} If {they} won't come back: {remove}")));
     }
     let sentence = format!("{}{names} {are} dead. Nothing is lost.", zone_is_down(facts, first));
     let verdict = said(Level::Care, sentence, users.and(next_failure(facts)));
     if facts.has_spare_nodes() && !facts.can_rebuild() {
         let cordoned = || facts.nodes.iter().filter(|node| node.alive && node.duty == Duty::Cordoned);
-        let advice = match first.duty {
-            Duty::Removed => "Too few nodes accept replicas. Let the cordoned ones take over:".to_owned(),
-            _ => format!("Start {} again{}, or let cordoned nodes take over:", first.id, host(facts, &first.address)),
-        };
-        let verdict = verdict.advise(advice, format!("dhtctl node uncordon {}", arguments(cordoned())));
-        return Some(if waited_for.is_empty() {
-            verdict
-        } else {
-            verdict.then(format!("They take over after: {remove}"))
+        let uncordon = format!("dhtctl node uncordon {}", arguments(cordoned()));
+        let then_remove = Some(format!(" They take over after: {remove}")).filter(|_| !waited_for.is_empty());
+        let then_remove = then_remove.unwrap_or_default();
+        return Some(match first.duty {
+            Duty::Removed => verdict
+                .advise("Too few nodes accept replicas. Let the cordoned ones take over:", uncordon)
+                .then(then_remove.trim_start()),
+            _ => advise_start(facts, verdict, first)
+                .then(format!("Or let the cordoned nodes accept replicas with `{uncordon}`.{then_remove}")),
         });
     }
     // A removed node would be refused if it started again.
@@ -67,34 +69,28 @@ pub(super) fn node_dead(facts: &Facts) -> Option<Verdict> {
         };
         return Some(verdict.then(held.map_or(String::new(), |held| format!("{}.", held.what))));
     }
+    let verdict = advise_start(facts, verdict, first);
     if facts.has_spare_nodes() && zones_suffice_without_dead(facts) && !first.is_replaced {
-        let it =
-            if waited_for.len() == 1 { "it won't come back, replace it" } else { "they won't come back, replace them" };
-        let verdict = verdict.advise(format!("If {it}:"), remove);
         let left_ms = facts.replace_after_ms.saturating_sub(first.dead_for_ms.unwrap_or(0));
-        return Some(match facts.is_paused {
-            false => verdict.then(format!("That happens by itself in {}.", duration(left_ms))),
-            true => verdict.then("But moving data is paused: dhtctl rebalance resume"),
-        });
+        let otherwise = match facts.is_paused {
+            false => format!("Otherwise other nodes take over in {}.", duration(left_ms)),
+            true => "Moving data is paused, so no node takes over before `dhtctl rebalance resume`.".to_owned(),
+        };
+        return Some(verdict.then(format!("{otherwise} If {they} won't come back, replace {them} now: {remove}")));
     }
-    let start = format!("Start {} again{}", first.id, host(facts, &first.address));
+    // Where a restart command is shown, it also shows how to start another node.
+    let how = match verdict.command.is_empty() {
+        true => format!(" with `{}`", another_node_beside(facts, first)),
+        false => String::new(),
+    };
     let take_over =
         if waited_for.is_empty() { ".".to_owned() } else { format!(", and then let it take over: {remove}") };
-    Some(match restart_node(facts, first) {
-        Some(command) => {
-            let add = format!("Or add a storage node{}{take_over}", elsewhere_beside(facts, first));
-            verdict.advise(format!("{start}:"), command).then(add)
-        }
-        None => {
-            let verdict =
-                verdict.advise(format!("{start}, or another one in its place:"), another_node_beside(facts, first));
-            verdict.then(if waited_for.is_empty() {
-                String::new()
-            } else {
-                format!("A new node takes over after: {remove}")
-            })
-        }
-    })
+    Some(verdict.then(format!("Or add a storage node{}{how}{take_over}", elsewhere_beside(facts, first))))
+}
+
+fn advise_start(facts: &Facts, verdict: Verdict, node: &Node) -> Verdict {
+    let words = format!("Start {} again{}", node.id, host(facts, &node.address));
+    verdict.advise_restart(&words, restart_node(facts, node))
 }
 
 /// A dead node stays in the cluster after its replicas are rebuilt, because it may return. It endangers nothing, so this case comes late.
@@ -105,11 +101,8 @@ pub(super) fn empty_node_dead(facts: &Facts) -> Option<Verdict> {
     let (holds, it, they) = if dead().count() == 1 { ("It holds", "it", "it") } else { ("They hold", "them", "they") };
     let meaning = what_users_notice(facts).and(format!("{holds} no replicas: other nodes have them all."));
     let verdict = said(Level::Care, format!("{names} {are} dead. Nothing is lost."), meaning);
-    let verdict = verdict.advise(
-        format!("If {they} won't come back, remove {it}:"),
-        format!("dhtctl node remove {}", arguments(dead())),
-    );
-    Some(verdict.then(format!("Otherwise start {} again{}.", first.id, host(facts, &first.address))))
+    let remove = format!("If {they} won't come back, remove {it}: dhtctl node remove {}", arguments(dead()));
+    Some(advise_start(facts, verdict, first).then(remove))
 }
 
 /// The dead nodes that stay in the cluster until they return, or an operator removes them.

@@ -121,10 +121,7 @@ fn no_viewleader_majority(facts: &Facts) -> Option<Verdict> {
         return Some(verdict.advise(why, ""));
     }
     let start = format!("Start {} again{}", first.name(), host(facts, &first.address));
-    Some(match restart_viewleader(facts, first) {
-        Some(command) => verdict.advise(format!("{start}:"), command),
-        None => verdict.advise(format!("{start}."), ""),
-    })
+    Some(verdict.advise_restart(&start, restart_viewleader(first)))
 }
 
 fn changes_halted(facts: &Facts) -> Option<Verdict> {
@@ -197,12 +194,8 @@ fn viewleader_missing(facts: &Facts) -> Option<Verdict> {
     let meaning = what_users_notice(facts).and(next_viewleader_failure(facts));
     let verdict = said(Level::Care, format!("Viewleader {} is missing.", first.name()), meaning);
     let start = format!("Start it again{}", host(facts, &first.address));
-    Some(match restart_viewleader(facts, first) {
-        Some(command) => verdict.advise(format!("{start}:"), command),
-        None => {
-            verdict.advise(format!("{start}. If it won't come back:"), format!("dhtctl leaders remove {}", first.id))
-        }
-    })
+    let verdict = verdict.advise_restart(&start, restart_viewleader(first));
+    Some(verdict.then(format!("If it won't come back: dhtctl leaders remove {}", first.id)))
 }
 
 fn disk_nearly_full(facts: &Facts) -> Option<Verdict> {

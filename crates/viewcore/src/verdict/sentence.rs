@@ -62,6 +62,14 @@ impl Verdict {
         Verdict { advice: advice.into(), command: command.into(), ..self }
     }
 
+    /// Advises to start a server again. Operators paste what stands below these words, so no other command may take that place.
+    pub(super) fn advise_restart(self, words: &str, command: Option<String>) -> Verdict {
+        match command {
+            Some(command) => self.advise(format!("{words}:"), command),
+            None => self.advise(format!("{words}, with the same settings and data directory."), ""),
+        }
+    }
+
     pub(super) fn then(self, afterwards: impl Into<Text>) -> Verdict {
         let Text { words, claims } = afterwards.into();
         Verdict { afterwards: words, claims: self.claims.and(claims), ..self }

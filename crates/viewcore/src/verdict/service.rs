@@ -23,15 +23,8 @@ pub(super) fn majority_lost(facts: &Facts) -> Option<Verdict> {
     let verdict =
         said(Level::Bad, sentence, format!("{names} {are} dead. Everything acknowledged is still on their disks."));
     let one = if facts.dead_with_data().count() == 1 { "it" } else { "one of them" };
-    Some(match restart_node(facts, last) {
-        Some(command) => verdict
-            .advise(format!("Start {one} again, {}{}:", last.id, host(facts, &last.address)), command)
-            .then("Only if their disks are lost: dhtctl recover"),
-        None => verdict.advise(
-            format!("Start {one} again, {}{}. Only if their disks are lost:", last.id, host(facts, &last.address)),
-            "dhtctl recover",
-        ),
-    })
+    let start = format!("Start {one} again, {}{}", last.id, host(facts, &last.address));
+    Some(verdict.advise_restart(&start, restart_node(facts, last)).then("Only if their disks are lost: dhtctl recover"))
 }
 
 pub(super) fn no_primary(facts: &Facts) -> Option<Verdict> {

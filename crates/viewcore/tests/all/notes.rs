@@ -2,7 +2,7 @@
 
 use crate::support::cluster;
 use types::health::Program;
-use types::{ClusterId, NodeId, PartitionCount};
+use types::{ClusterId, NodeId, PartitionCount, StartedBy};
 use viewcore::notes::{Moment, Notes};
 use viewcore::tasks::{Programs, Roster};
 use viewcore::{Bootstrap, ClusterState, Event, Leader, LeaderSettings};
@@ -20,7 +20,7 @@ fn leader(now_ms: u64) -> Leader {
 fn notes_of_a_death(state: &ClusterState) -> Notes {
     let mut first = leader(DEATH.steady_ms);
     first.step(DEATH.steady_ms, Event::Tick, state);
-    Notes { written: DEATH, nodes: first.notes(state), fronts: Vec::new() }
+    Notes { written: DEATH, nodes: first.notes(state), ..Notes::default() }
 }
 
 /// Guards against a node that is never replaced because the leader changes often, and against a wall clock that puts a death into
@@ -53,6 +53,9 @@ fn notes_are_written_again_only_for_news() {
     assert!(later(30_000, HOUR_MS).differ_from(&stored));
     assert!(later(60_000, 0).differ_from(&stored), "the next leader must see that the node was watched");
     assert!(Notes { nodes: Vec::new(), ..later(0, 0) }.differ_from(&stored));
+    let mut started = later(0, 0);
+    started.starts.nodes.insert(NodeId(1), (StartedBy::Systemd, Vec::new()));
+    assert!(started.differ_from(&stored));
 }
 
 /// Guards against a front that dies together with the leader, and is never missed.
@@ -65,7 +68,7 @@ fn the_next_leader_misses_a_front_that_it_has_never_heard() {
         first.report(front(id), &mut roster, DEATH.steady_ms, DEATH.agreed_ms);
     }
     let now = Moment { steady_ms: HOUR_MS, agreed_ms: DEATH.agreed_ms + 20_000 };
-    next.recall(&Notes { written: DEATH, nodes: Vec::new(), fronts: first.notes(DEATH.steady_ms) }, now);
+    next.recall(&Notes { written: DEATH, fronts: first.notes(DEATH.steady_ms), ..Notes::default() }, now);
     assert!(next.dead_fronts(now.steady_ms + 5_000).is_empty(), "both may still be looking for the leader");
     next.report(front(2), &mut roster, now.steady_ms + 5_000, now.agreed_ms + 5_000);
     assert_eq!(next.dead_fronts(now.steady_ms + 9_000), ["host1:1"]);
@@ -91,7 +94,7 @@ fn a_front_is_replaced_whenever_the_leaders_change() {
         let (mut programs, mut roster) = (Programs::default(), Roster::default());
         for now in 0..40 {
             if [first, second].contains(&now) {
-                let notes = Notes { written: at(now), nodes: Vec::new(), fronts: programs.notes(at(now).steady_ms) };
+                let notes = Notes { written: at(now), fronts: programs.notes(at(now).steady_ms), ..Notes::default() };
                 programs = Programs::default();
                 programs.recall(&notes, at(now));
             }

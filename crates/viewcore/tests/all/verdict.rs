@@ -86,7 +86,7 @@ fn the_worst_problem_comes_first_with_its_command() {
             after(|facts| facts.nodes = vec![node(1), node(2), dead(3), node(4)]),
             Care,
             "n3 is dead. Nothing is lost.",
-            "dhtctl node remove n3",
+            "sudo systemctl restart storaged",
         ),
         (
             after(|facts| {
@@ -328,14 +328,22 @@ fn a_node_is_being_replaced_only_while_its_replicas_are_rebuilt() {
     };
     let underway = with(gone(), |_| {});
     assert_eq!(underway.sentence, "n3 is being replaced.");
-    assert_eq!(underway.afterwards, "If it won't come back: dhtctl node remove n3");
+    assert_eq!(
+        underway.afterwards,
+        "You can still start n3 again on 10.0.3.2 with `sudo systemctl restart storaged`. If it won't come back: dhtctl node remove n3"
+    );
 
     let cordoned = with(gone(), |facts| facts.nodes[3].duty = Duty::Cordoned);
-    assert_eq!((&*cordoned.sentence, &*cordoned.command), ("n3 is dead. Nothing is lost.", "dhtctl node uncordon n4"));
+    assert_eq!(cordoned.sentence, "n3 is dead. Nothing is lost.");
+    assert_eq!(
+        cordoned.afterwards,
+        "Or let the cordoned nodes accept replicas with `dhtctl node uncordon n4`. They take over after: dhtctl node remove n3"
+    );
 
     let replaced = || Node { is_empty: true, replicas: 0, ..gone() };
     let over = with(replaced(), |_| {});
-    assert_eq!((&*over.sentence, &*over.command), ("n3 is dead. Nothing is lost.", "dhtctl node remove n3"));
+    assert_eq!(over.sentence, "n3 is dead. Nothing is lost.");
+    assert_eq!(over.afterwards, "If it won't come back, remove it: dhtctl node remove n3");
     assert_eq!(over.meaning, "Users notice nothing. It holds no replicas: other nodes have them all.");
     let sick = with(Node { sickness: Some(Sickness::Disabled("it hangs".into())), ..replaced() }, |_| {});
     assert!(sick.afterwards.ends_with("dhtctl node remove n3"), "{sick:?}");
@@ -347,6 +355,48 @@ fn a_node_is_being_replaced_only_while_its_replicas_are_rebuilt() {
         with(replaced(), |facts| facts.partitions.without_majority = 1).advice,
         "See which, and what can be saved:"
     );
+}
+
+/// Guards against a command under "Start … again" that starts a new server or gives the old one up, and against advice that offers
+/// only the removal of a server.
+#[test]
+fn a_dead_server_is_first_started_again_and_by_no_other_command() {
+    let with_spare =
+        |third: Node, duty| after(|facts| facts.nodes = vec![node(1), node(2), third, Node { duty, ..node(4) }]);
+    let paused = Facts { is_paused: true, ..with_spare(dead(3), Duty::Active) };
+    let mut outage = with_dead([2, 3]);
+    outage.partitions.without_majority = 256;
+    let missing = after(|facts| facts.viewleaders[1].is_reachable = false);
+    let mut leaderless = Facts { has_leader: false, ..missing.clone() };
+    leaderless.viewleaders[2].is_reachable = false;
+    for (mut facts, program, otherwise) in [
+        (with_dead([3]), "storaged", "dhtctl node remove n3"),
+        (
+            with_spare(dead(3), Duty::Active),
+            "storaged",
+            "in 10 min. If it won't come back, replace it now: dhtctl node remove n3",
+        ),
+        (with_spare(dead(3), Duty::Cordoned), "storaged", "dhtctl node uncordon n4"),
+        (
+            with_spare(Node { is_empty: true, is_replaced: true, ..dead(3) }, Duty::Active),
+            "storaged",
+            "dhtctl node remove n3",
+        ),
+        (paused, "storaged", "dhtctl rebalance resume"),
+        (outage, "storaged", "dhtctl recover"),
+        (missing, "viewleader", "dhtctl leaders remove 2"),
+        (leaderless, "viewleader", "2 of 3"),
+    ] {
+        let known = verdict(&facts);
+        facts.nodes.iter_mut().for_each(|node| node.started_by = StartedBy::Unknown);
+        facts.viewleaders[1].started_by = StartedBy::Unknown;
+        for (verdict, command) in
+            [(known, format!("sudo systemctl restart {program}")), (verdict(&facts), String::new())]
+        {
+            assert!(verdict.advice.starts_with("Start ") && verdict.afterwards.contains(otherwise), "{verdict:?}");
+            assert_eq!(verdict.command, command, "{verdict:?}");
+        }
+    }
 }
 
 /// Guards against `systemctl` in the playground, where no unit exists.

@@ -3,6 +3,8 @@
 use std::time::Duration;
 use tokio::time::Instant;
 use types::health::{self, Trouble};
+use viewcore::notes::ViewleaderNotes;
+use wire::convert::start_from_wire;
 use wire::health::troubles_from_wire;
 use wire::{MemberRole, v1};
 
@@ -14,7 +16,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct KnownMember {
     /// Its gRPC address.
     pub(crate) address: String,
-    /// Its last answer.
+    /// Its last answer. Before the first one, it has only what the notes say.
     pub(crate) introduction: v1::Introduction,
     /// When its last answer arrived.
     heard: Option<Instant>,
@@ -41,6 +43,23 @@ impl KnownMember {
         }
         if let Some(introduction) = answer {
             self.hear(introduction);
+        }
+    }
+
+    /// P62 (lasting knowledge): what the other members should know about this one. `None` if nothing is known.
+    pub(super) fn notes(&self) -> Option<ViewleaderNotes> {
+        let v1::Introduction { name, zone, http_addresses, started_by, .. } = self.introduction.clone();
+        Some(ViewleaderNotes { name, zone, http_addresses, start: start_from_wire(started_by?) })
+    }
+
+    /// P62 (lasting knowledge): takes the settings from the notes, unless the member has answered since this viewleader started.
+    pub(super) fn recall(&mut self, notes: Option<ViewleaderNotes>) {
+        let introduction = |ViewleaderNotes { name, zone, http_addresses, start: (started_by, flags) }| {
+            let started_by = Some(v1::StartedBy { flags, ..started_by.into() });
+            v1::Introduction { name, zone, http_addresses, started_by, ..Default::default() }
+        };
+        if self.heard.is_none() {
+            self.introduction = notes.map(introduction).unwrap_or_default();
         }
     }
 

@@ -27,15 +27,21 @@ impl Introductions {
             let addresses = self.group.addresses();
             self.environment.agreed_clock().expect(self.group.address(), addresses.values().map(String::as_str));
             let answers = join_all(addresses.values().map(|address| self.ask(address))).await;
+            let mut noted = self.tasks.starts().viewleaders;
             self.known.send_modify(|known| {
                 known.retain(|member, _| addresses.contains_key(member));
-                for ((member, address), answer) in addresses.into_iter().zip(answers) {
-                    let member = known.entry(member).or_default();
+                for ((id, address), answer) in addresses.into_iter().zip(answers) {
+                    let member = known.entry(id).or_default();
                     member.address = address;
                     member.has_foreign_server = matches!(answer, Err(NoIntroduction::ForeignServer));
                     member.end_round(answer.ok(), due);
+                    member.recall(noted.remove(&id));
                 }
             });
+            if self.leader.borrow().is_some() {
+                let notes = self.members().into_iter().filter_map(|(id, member)| Some((id, member.notes()?)));
+                self.tasks.note_viewleaders(notes.collect());
+            }
         }
     }
 

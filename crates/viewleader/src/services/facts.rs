@@ -37,11 +37,11 @@ impl LeadersService {
             Some(memory) => Survey::new(&state, &memory.leader, memory.now_ms),
             None => Survey::without_leader(&state),
         };
-        for node in &mut facts.nodes {
-            let start = memory.and_then(|memory| memory.started_by.get(&node.id));
-            (node.started_by, node.flags) = start.cloned().unwrap_or_default();
-        }
         let keeper = self.introductions.tasks();
+        let mut starts = keeper.starts().nodes;
+        for node in &mut facts.nodes {
+            (node.started_by, node.flags) = starts.remove(&node.id).unwrap_or_default();
+        }
         let (programs, tasks) = keeper.survey(memory.is_some_and(|memory| memory.leading_ms > SILENCE_MAX_MS));
         let dead_fronts = memory.map(|_| keeper.dead_fronts()).unwrap_or_default();
         let is_restore = |task: &Task| task.kind == Task::RESTORE;

@@ -12,7 +12,7 @@ use super::node_messages::{self, existing};
 use super::trust_generations::TrustGenerations;
 use super::{LeadersService, propose_command, unexpected, view_update};
 use crate::certificates::{self, Holder, Issuance, Proof};
-use crate::leader_task::{LeaderHandle, LeaderInput, SessionNumber, Start};
+use crate::leader_task::{LeaderHandle, LeaderInput, SessionNumber};
 use crate::raft::{Group, MemberList};
 use daemon::gate::Principal;
 use daemon::{AgreedClock, KnownMarks};
@@ -33,6 +33,7 @@ use types::{
     Caller, ClusterId, DirectoryKey, Epoch, ErrorCode, Incarnation, LeaseId, LogMark, NodeId, PartitionId, Term, View,
 };
 use viewcore::leader::NewStart;
+use viewcore::notes::Start;
 use viewcore::{ClusterState, Command, Done, Event, Refusal, Registration};
 use wire::convert::{Malformed, cluster_to_wire, error, required, start_from_wire};
 use wire::health::troubles_from_wire;

@@ -72,11 +72,13 @@ fn operate(playground: &Playground) -> Result<()> {
     await_verdict(leaders, "Everything is all right.")?;
 
     playground.kill(&playground.of(Role::Storaged)?.remove(0))?;
-    let advice =
-        await_status(leaders, "the node is dead", |it| it["verdict"]["command"].to_string().contains("node remove"))?;
+    let advice = await_status(leaders, "the node is dead", |it| {
+        it["verdict"]["afterwards"].to_string().contains("node remove")
+    })?;
     run(leaders, "rebalance status --watch", 3)?;
     let moves = json(leaders, "rebalance status")?;
     ensure!(moves["state"] == "incomplete" && moves["complete"] == false, "{moves}");
-    json(leaders, advice["verdict"]["command"].as_str().context("a text")?.trim_start_matches("dhtctl "))?;
+    let afterwards = advice["verdict"]["afterwards"].as_str().context("a text")?;
+    json(leaders, afterwards.rsplit_once("dhtctl ").context("a command")?.1)?;
     await_verdict(leaders, "Everything is all right.").map(drop)
 }

@@ -148,8 +148,9 @@ fn cluster(status: &Result<ClusterStatus, String>, notices: &[String]) -> Check 
         }
         Ok(status) => {
             let verdict = status.verdict.iter().filter(|verdict| verdict.level != "fine").map(|verdict| {
-                let command = if verdict.command.is_empty() { "" } else { " " };
-                let advice = format!("{}{command}{}", verdict.advice, verdict.command);
+                let command =
+                    if verdict.command.is_empty() { String::new() } else { format!(" `{}`.", verdict.command) };
+                let advice = format!("{}{command} {}", verdict.advice, verdict.afterwards).trim_end().to_owned();
                 wrong(format!("{} {}", verdict.sentence, verdict.meaning), advice)
             });
             let alarms = status.alarms.iter().map(|alarm| wrong(alarm.clone(), "see dhtctl status"));
