@@ -51,7 +51,7 @@ pub fn disabling(troubles: &[Trouble]) -> Option<&str> {
 /// is done, so they notice when all its programs are gone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Task {
-    /// [`Task::NAMESPACE`], [`Task::RESTORE`], [`Task::BACKUP`] or [`Task::ARCHIVE`].
+    /// [`Task::NAMESPACE`], [`Task::UNSERVED`], [`Task::RESTORE`], [`Task::BACKUP`] or [`Task::ARCHIVE`].
     pub kind: String,
     /// Tells tasks of one kind apart.
     pub name: String,
@@ -126,6 +126,9 @@ pub fn busiest_namespaces(tasks: &[Task]) -> Vec<(&str, Usage)> {
 impl Task {
     /// Serving the etcd namespace with the task's name.
     pub const NAMESPACE: &str = "namespace";
+    /// No work, but a record: the namespace with the task's name exists, and has no credentials for the port for tenants. Fronts report
+    /// it as done, so the viewleaders don't store it, and miss no program for it.
+    pub const UNSERVED: &str = "unserved namespace";
     /// Restoring a backup. It has no name, because a cluster has only one.
     pub const RESTORE: &str = "restore";
     /// A continuous backup. Its name is that of its target; see [`Task::target_of`].
@@ -137,6 +140,21 @@ impl Task {
     pub fn target_of(name: &str) -> &str {
         let is_id = |id: &str| id.len() == 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         name.rsplit_once('#').filter(|(_, id)| is_id(id)).map_or(name, |(target, _)| target)
+    }
+
+    /// Of a namespace: why its [`Task::usage`] doesn't tell its state, in a word or two.
+    pub fn absence(&self) -> Option<&'static str> {
+        match (self.kind.as_str(), self.usage, &self.trouble) {
+            (Task::UNSERVED, ..) => Some("no credentials"),
+            (Task::NAMESPACE, None, Some(_)) => Some("not served"),
+            (Task::NAMESPACE, None, None) => Some("unknown"),
+            _ => None,
+        }
+    }
+
+    /// Whether the task stands for an etcd namespace, served or not.
+    pub fn is_namespace(&self) -> bool {
+        [Task::NAMESPACE, Task::UNSERVED].contains(&self.kind.as_str())
     }
 
     /// A task that is under way, without trouble.

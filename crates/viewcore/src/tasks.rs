@@ -111,6 +111,8 @@ impl Roster {
 #[derive(Clone, Debug, Default)]
 pub struct Programs {
     heard: BTreeMap<u64, (Program, u64)>,
+    /// The records of the kind [`Task::UNSERVED`] in the last report of each program in `heard`.
+    unserved: BTreeMap<u64, Vec<Task>>,
     /// The age of each backup, and when it was reported. The roster knows that only by the wall clock, which may have jumped, and only
     /// to a [`BACKUP_NOTE_MS`].
     backups: BTreeMap<String, (u64, u64)>,
@@ -145,6 +147,8 @@ impl Programs {
             return false;
         }
         self.heard.remove(&program.id);
+        self.unserved.retain(|id, _| self.heard.contains_key(id));
+        let unserved = Vec::from_iter(program.tasks.extract_if(.., |task| task.kind == Task::UNSERVED));
         if program.kind == Program::FRONT {
             self.note_front(&program, now_ms);
         }
@@ -164,6 +168,7 @@ impl Programs {
         }
         program.tasks.retain(|task| !task.is_done);
         if self.heard.len() < PROGRAMS_MAX {
+            self.unserved.insert(program.id, unserved);
             self.heard.insert(program.id, (program, now_ms));
         }
         has_changed
@@ -289,8 +294,8 @@ impl Programs {
         running
     }
 
-    /// The tasks that are not done. Each trouble is a whole line for operators. Programs report only to the leader, so their
-    /// absence means something only if it `has_listened` for [`SILENCE_MAX_MS`].
+    /// The tasks that are not done, and the [unserved](Task::UNSERVED) namespaces. Each trouble is a whole line for operators. Programs
+    /// report only to the leader, so their absence means something only if it `has_listened` for [`SILENCE_MAX_MS`].
     pub fn tasks(&self, roster: &Roster, (now_ms, agreed_ms): (u64, u64), has_listened: bool) -> Vec<Task> {
         let mut reports: BTreeMap<(&str, &str), Vec<Report<'_>>> = BTreeMap::new();
         for program in self.running(now_ms) {
@@ -313,7 +318,16 @@ impl Programs {
             };
             Task { note: entry.note.clone(), trouble, usage, age_ms, ..Task::new(kind, name) }
         };
-        open.map(task).collect()
+        open.map(task).chain(self.unserved(roster, now_ms)).collect()
+    }
+
+    /// The namespaces that have neither credentials nor a port of their own, each once.
+    fn unserved(&self, roster: &Roster, now_ms: u64) -> impl Iterator<Item = Task> {
+        let reported = self.running(now_ms).into_iter().filter_map(|program| self.unserved.get(&program.id)).flatten();
+        let needs_no_front =
+            |task: &&Task| roster.get(Task::NAMESPACE, &task.name).is_none_or(|it| it.stage == Stage::Done);
+        let by_name = BTreeMap::from_iter(reported.filter(needs_no_front).map(|task| (&task.name, task.usage)));
+        by_name.into_iter().map(|(name, usage)| Task { usage, ..Task::new(Task::UNSERVED, name) })
     }
 }
 
@@ -367,7 +381,7 @@ pub fn lines(tasks: &[Task], dead_fronts: &[String]) -> Vec<Trouble> {
 pub fn full_namespaces(tasks: &[Task]) -> Vec<String> {
     // The quota of a namespace is 0 while no front has read it.
     let is_full = |task: &&Task| task.usage.is_some_and(|usage| (1..=usage.used_bytes).contains(&usage.quota_bytes));
-    tasks.iter().filter(is_full).map(|task| task.name.clone()).collect()
+    tasks.iter().filter(|task| task.kind == Task::NAMESPACE).filter(is_full).map(|task| task.name.clone()).collect()
 }
 
 type Report<'a> = (&'a Program, &'a Task);

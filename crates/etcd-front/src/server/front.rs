@@ -209,7 +209,7 @@ impl Front {
         };
         let tasks = || -> Vec<Task> {
             let mut tasks = front_core.get().map(|front_core| front_core.tasks()).unwrap_or_default();
-            let is_unlisted = |new: &Task| tasks.iter().all(|task| task.name != new.name);
+            let is_unlisted = |new: &Task| tasks.iter().all(|task| (&task.kind, &task.name) != (&new.kind, &new.name));
             let waiting: Vec<Task> = names.iter().map(report::loading).filter(is_unlisted).collect();
             tasks.extend(waiting);
             tasks

@@ -186,3 +186,22 @@ fn an_old_front_counts_until_it_has_left() {
     assert!(!report(1, true, false, 60_000), "it may only be cut off from the viewleaders");
     assert!(report(2, false, true, 61_000));
 }
+
+/// Guards against a new tenant that is missing or listed twice, and against an alarm for a namespace that no client can use yet.
+#[test]
+fn a_namespace_without_credentials_is_listed_but_needs_no_front() {
+    let unserved = |name| Task { usage: Some(Default::default()), ..Task::new(Task::UNSERVED, name).done() };
+    let for_tenants = |id| Program { tasks: vec![unserved("new"), unserved("shop")], ..front(id, None) };
+    let listed = |member: &Member, now_ms| {
+        let tasks = member.programs.tasks(&member.roster, (now_ms, now_ms), true);
+        Vec::from_iter(tasks.iter().map(|task| format!("{}: {}", task.name, task.absence().unwrap_or_default())))
+    };
+    let mut member = Member::default();
+    // The first front has a port for `shop`.
+    member.hear(front(1, None), 0);
+    member.hear(for_tenants(2), 5_000);
+    member.hear(for_tenants(3), 5_000);
+    assert_eq!(listed(&member, 1 + SILENCE_MAX_MS), ["shop: not served", "new: no credentials"]);
+    assert_eq!(member.troubles(1 + SILENCE_MAX_MS), [Some(Severity::Failure), None]);
+    assert_eq!(listed(&member, 9 * SILENCE_MAX_MS), ["shop: not served"]);
+}

@@ -178,7 +178,7 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, facts: &Facts, now
         };
         json!({
             "id": info.id.0, "address": info.address, "zone": info.zone, "weight": info.weight, "alive": info.alive,
-            "duty": duty, "low_space": known.low_space, "sickness": known.sickness.as_ref().map(ToString::to_string),
+            "is_silent": known.is_silent, "duty": duty, "low_space": known.low_space, "sickness": known.sickness.as_ref().map(ToString::to_string),
             "silent_since": silent_ms.filter(|_| !info.alive).map(|silent_ms| rounded(now_ms.saturating_sub(silent_ms))),
             "partitions": load.replicas, "primaries": if info.alive { load.primaries } else { 0 },
             "arriving": known.arriving, "group": known.group,
@@ -197,7 +197,9 @@ fn front(front: &Program) -> Value {
 
 /// Lists all tenants, because the page filters and sorts them. After the first message, the page gets only those that have changed.
 fn tenants(tasks: &[Task]) -> Vec<Value> {
-    tasks.iter().filter_map(|task| Some(json!({ "name": task.name, "usage": task.usage? }))).collect()
+    let tenant =
+        |task: &Task| json!({ "name": task.name, "usage": task.usage.unwrap_or_default(), "absence": task.absence() });
+    tasks.iter().filter(|task| task.is_namespace()).map(tenant).collect()
 }
 
 /// `current_at` is signed, because it can lie before the beginning of the console's clock.

@@ -4,6 +4,7 @@
 //! connects or a lease should have ended, and unloaded when it has had no client for a while.
 
 use super::report;
+use super::unserved::Unserved;
 use crate::namespace::{LeaseTime, Retained, Uptimes};
 use crate::refusal::Refusal;
 use crate::server::admission::gate::REVOKED;
@@ -37,6 +38,7 @@ const READS_AT_ONCE: usize = 8;
 
 pub(crate) struct Hosted {
     entries: Mutex<BTreeMap<Name, Entry>>,
+    unserved: Unserved,
     namespaces: Namespaces,
     common: Common,
     uptimes: Uptimes,
@@ -97,7 +99,14 @@ impl Entry {
 
 impl Hosted {
     pub(crate) fn new(namespaces: Namespaces, common: Common, unload_after: Option<Duration>) -> Hosted {
-        Hosted { entries: Mutex::default(), namespaces, common, uptimes: Uptimes::new(), unload_after }
+        Hosted {
+            entries: Mutex::default(),
+            unserved: Unserved::default(),
+            namespaces,
+            common,
+            uptimes: Uptimes::new(),
+            unload_after,
+        }
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<Name, Entry>> {
@@ -144,6 +153,7 @@ impl Hosted {
     }
 
     fn observe(&self, name: &Name, head: Result<Head, Error>) {
+        self.unserved.observe(name, head.as_ref());
         let entries = &mut self.entries();
         let is_of_tenant = head.as_ref().is_ok_and(|head| head.credentials.is_some() && !head.is_removed);
         if !is_of_tenant && !entries.contains_key(name) {
@@ -300,7 +310,7 @@ impl Hosted {
                 Task { trouble, ..report::loading(name) }
             }
         };
-        self.entries().iter().map(task).collect()
+        self.entries().iter().map(task).chain(self.unserved.tasks(2 * WATCH_RESTART_EVERY)).collect()
     }
 
     pub(crate) fn metrics(&self) -> Vec<NamespaceMetrics> {

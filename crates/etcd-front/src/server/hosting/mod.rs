@@ -4,3 +4,4 @@ pub(super) mod front_core;
 pub(super) mod hosted;
 pub(super) mod report;
 pub(super) mod tenant;
+mod unserved;

@@ -20,6 +20,10 @@ pub(crate) fn unloaded(name: &Name, head: &Head) -> Task {
     Task { trouble: fullness(name, head), usage: Some(sizes(head)), ..loading(name) }
 }
 
+pub(crate) fn unserved(name: &Name, head: &Head) -> Task {
+    Task { usage: Some(sizes(head)), ..Task::new(Task::UNSERVED, name.to_string()).done() }
+}
+
 pub(crate) fn loaded(name: &Name, Service { namespace, counters, .. }: &Service) -> Task {
     let sizes = namespace.published().map(|snapshot| sizes(&snapshot.head)).unwrap_or_default();
     let task = Task { usage: Some(counters.usage().and(sizes)), ..loading(name) };

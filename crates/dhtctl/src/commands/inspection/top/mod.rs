@@ -22,7 +22,7 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use serde_json::{Value, json};
 use std::io::IsTerminal;
 use std::time::Duration;
-use tenants::Selection;
+use tenants::{Selection, Tenant};
 use tokio::sync::mpsc;
 use types::health::Usage;
 use view::View;
@@ -149,11 +149,16 @@ fn as_json(figures: &Figures, health: &str, selection: &Selection) -> Value {
             "primaries": node.primaries, "partitions": node.partitions, "keys": node.keys, "bytes": node.bytes,
         })
     };
+    let tenant = |tenant: Tenant<'_>| {
+        let mut fields = with_usage("name", tenant.name, tenant.usage);
+        fields["state"] = tenant.state.into();
+        fields
+    };
     json!({
         "health": health, "reads": now.reads, "writes": now.writes, "p50_us": now.p50_us, "p99_us": now.p99_us,
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
         "fronts": fronts(details).map(|front| with_usage("address", &front.address, front.usage())).collect::<Vec<_>>(),
-        "namespaces": selection.apply(&details.tasks, None).into_iter().map(|(name, usage)| with_usage("name", name, usage)).collect::<Vec<_>>(),
+        "namespaces": selection.apply(&details.tasks, None).into_iter().map(tenant).collect::<Vec<_>>(),
         "top_partitions": partitions::as_json(partitions),
         "moves": { "underway": moves.underway.len(), "planned": moves.planned.len() },
     })

@@ -2,7 +2,7 @@
 
 use super::partitions;
 use super::short_names::shortened;
-use super::tenants::{Order, state};
+use super::tenants::{Order, Tenant};
 use super::view::View;
 use crate::commands::inspection::leaders::role;
 use crate::commands::inspection::nodes::{duty_name, while_alive};
@@ -25,9 +25,9 @@ const LINES_MIN: u16 = 24;
 const MOVES_SHOWN: usize = 4;
 /// The columns after a namespace's name, with their widths. The last is left out if names would not fit otherwise.
 const FIGURES: [(&str, u16); 7] =
-    [("state", 11), ("size", 10), ("quota", 10), ("reads/s", 7), ("writes/s", 8), ("p99", 7), ("watchers", 8)];
+    [("state", 14), ("size", 10), ("quota", 10), ("reads/s", 7), ("writes/s", 8), ("p99", 7), ("watchers", 8)];
 /// All of them, with their gaps.
-const FIGURES_COLUMNS: u16 = 68;
+const FIGURES_COLUMNS: u16 = 71;
 /// The width of the rows of nodes and of fronts, without the address.
 const NODE_COLUMNS: u16 = 58;
 const FRONT_COLUMNS: u16 = 57;
@@ -57,7 +57,7 @@ impl<'a> Page<'a> {
         Page { status, details, moves, partitions, view, failure: None, is_live: false }
     }
 
-    fn namespaces(self) -> Vec<(&'a str, Usage)> {
+    fn namespaces(self) -> Vec<Tenant<'a>> {
         self.view.selection.apply(&self.details.tasks, Some(Order::State))
     }
 
@@ -68,7 +68,7 @@ impl<'a> Page<'a> {
             .into_iter()
             .fold(15 + partitions::height(self.partitions), u16::saturating_add)
             .max(LINES_MIN);
-        let longest_name = self.namespaces().iter().map(|(name, _)| name.len().min(200) as u16).max();
+        let longest_name = self.namespaces().iter().map(|tenant| tenant.name.len().min(200) as u16).max();
         let columns = COLUMNS.max(longest_name.unwrap_or(0) + FIGURES_COLUMNS);
         let Ok(mut terminal) = Terminal::new(TestBackend::new(columns, lines));
         let Ok(_) = terminal.draw(|frame| self.draw(frame));
@@ -197,15 +197,15 @@ impl<'a> Page<'a> {
 
     fn draw_namespaces(self, frame: &mut Frame<'_>, area: Rect) {
         let all = self.namespaces();
-        let longest_name = all.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
+        let longest_name = all.iter().map(|tenant| tenant.name.chars().count()).max().unwrap_or(0);
         let is_wide = usize::from(area.width.saturating_sub(FIGURES_COLUMNS)) >= longest_name;
         let figures = &FIGURES[..FIGURES.len() - usize::from(!is_wide)];
         let name_width = area.width.saturating_sub(figures.iter().map(|(_, width)| width + 1).sum());
         // The last line parts it from the next table.
         let area = Rect { height: area.height.saturating_sub(1), ..area };
-        let names = shortened(all.iter().map(|(name, _)| *name), name_width.into());
+        let names = shortened(all.iter().map(|tenant| tenant.name), name_width.into());
         let rows = self.visible(&names, area).iter().zip(self.visible(&all, area));
-        let rows = rows.map(|(name, (_, usage))| namespace_row(name.clone(), usage, figures.len()));
+        let rows = rows.map(|(name, tenant)| namespace_row(name.clone(), tenant, figures.len()));
         let widths = [name_width].into_iter().chain(figures.iter().map(|(_, width)| *width));
         let header = Row::new(["namespace"].into_iter().chain(figures.iter().map(|(title, _)| *title)));
         frame.render_widget(Table::new(rows, widths).header(header.bold()), area);
@@ -249,18 +249,18 @@ fn node_row(node: &NodeStatus, address: &str) -> Row<'static> {
 }
 
 /// With the first `count` of [`FIGURES`].
-fn namespace_row(name: String, usage: &Usage, count: usize) -> Row<'static> {
-    let (_, trouble) = state(usage);
+fn namespace_row(name: String, Tenant { usage, state, rank, .. }: &Tenant<'_>, count: usize) -> Row<'static> {
+    let size = |bytes| if usage.quota_bytes == 0 { "–".to_owned() } else { ByteSize(bytes).to_string() };
     let figures = [
-        trouble.to_owned(),
-        ByteSize(usage.used_bytes).to_string(),
-        ByteSize(usage.quota_bytes).to_string(),
+        (*state).to_owned(),
+        size(usage.used_bytes),
+        size(usage.quota_bytes),
         per_second(usage.reads_per_minute),
         per_second(usage.writes_per_minute),
         time(usage.p99_us.try_into().unwrap_or(u32::MAX)),
         usage.watchers.to_string(),
     ];
-    let style = if trouble.is_empty() { Style::new() } else { Style::new().yellow() };
+    let style = if *rank == 0 { Style::new() } else { Style::new().yellow() };
     Row::new([name].into_iter().chain(figures.into_iter().take(count))).style(style)
 }
 
@@ -379,6 +379,30 @@ mod tests {
             [10, 30, 1],
             "{lines:#?}"
         );
+    }
+
+    /// Guards against a namespace that is missing because no front serves it, and against a state that the filter doesn't find.
+    #[test]
+    fn each_tenant_is_listed_and_found_by_its_state() {
+        let usage = |connections| Some(Usage { quota_bytes: 1 << 20, connections, ..Usage::default() });
+        let trouble = Some(types::health::Severity::Failure.because("it has lost all its fronts"));
+        let tenants = [
+            ("no credentials", Task { usage: usage(0), ..Task::new(Task::UNSERVED, "t1") }),
+            ("idle", Task { usage: usage(0), ..Task::new(Task::NAMESPACE, "t2") }),
+            ("in use", Task { usage: usage(1), ..Task::new(Task::NAMESPACE, "t3") }),
+            ("not served", Task { trouble, ..Task::new(Task::NAMESPACE, "t4") }),
+            ("unknown", Task::new(Task::NAMESPACE, "t5")),
+        ];
+        let mut figures = figures();
+        figures.details.tasks.extend(tenants.iter().map(|(_, task)| task.clone()));
+        figures.details.tasks.push(Task::new(Task::BACKUP, "t6"));
+        let listed =
+            |keys: &str| Vec::from_iter(screen(&figures, keys).into_iter().filter(|line| line.starts_with('t')));
+        assert!(listed("").len() == tenants.len() && listed("")[0].starts_with("t4"), "{:#?}", listed(""));
+        for (state, task) in &tenants {
+            let found = listed(&format!("/{state}\n"));
+            assert!(found.len() == 1 && found[0].starts_with(&task.name) && found[0].contains(state), "{found:#?}");
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use std::cmp::Reverse;
-use types::health::{Task, Usage, busiest_namespaces};
+use types::health::{Task, Usage};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub(super) enum Order {
@@ -37,31 +37,48 @@ impl Order {
     }
 }
 
-/// A namespace's trouble, if it has any. The worst has the highest rank.
-pub(super) fn state(usage: &Usage) -> (u8, &'static str) {
-    match usage {
-        Usage { quota_bytes: 0, .. } => (1, "not loaded"),
-        _ if usage.used_bytes >= usage.quota_bytes => (4, "full"),
-        _ if usage.limited_per_minute > 0 => (3, "throttled"),
-        _ if usage.used_bytes >= usage.quota_bytes / 5 * 4 => (2, "nearly full"),
-        _ => (0, ""),
+/// A row of the table.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tenant<'a> {
+    pub(super) name: &'a str,
+    /// Its quota is 0 if no front has reported its size.
+    pub(super) usage: Usage,
+    pub(super) state: &'static str,
+    /// 0 without trouble. The worst trouble has the highest rank.
+    pub(super) rank: u8,
+}
+
+impl<'a> Tenant<'a> {
+    fn new(task: &'a Task) -> Tenant<'a> {
+        let usage = task.usage.unwrap_or_default();
+        let (rank, state) = match task.absence() {
+            Some(absence) => (if task.trouble.is_some() { 5 } else { 0 }, absence),
+            None if usage.quota_bytes == 0 => (1, "not loaded"),
+            None if usage.used_bytes >= usage.quota_bytes => (4, "full"),
+            None if usage.limited_per_minute > 0 => (3, "throttled"),
+            None if usage.used_bytes >= usage.quota_bytes / 5 * 4 => (2, "nearly full"),
+            None if usage.connections > 0 || usage.calls_per_minute() > 0 => (0, "in use"),
+            None => (0, "idle"),
+        };
+        Tenant { name: &task.name, usage, state, rank }
     }
 }
 
 impl Selection {
-    /// Without an order, the busiest comes first.
-    pub(super) fn apply<'a>(&self, tasks: &'a [Task], default: Option<Order>) -> Vec<(&'a str, Usage)> {
-        let mut all = busiest_namespaces(tasks);
+    /// Without an order, the busiest comes first, and of idle ones the largest.
+    pub(super) fn apply<'a>(&self, tasks: &'a [Task], default: Option<Order>) -> Vec<Tenant<'a>> {
+        let mut all = Vec::from_iter(tasks.iter().filter(|task| task.is_namespace()).map(Tenant::new));
         let filter = self.filter.to_lowercase();
-        all.retain(|(name, usage)| name.to_lowercase().contains(&filter) || state(usage).1.contains(&filter));
+        all.retain(|tenant| tenant.name.to_lowercase().contains(&filter) || tenant.state.contains(&filter));
+        all.sort_by_key(|tenant| Reverse((tenant.usage.calls_per_minute(), tenant.usage.used_bytes)));
         match self.sort.or(default) {
             None => {}
-            Some(Order::State) => all.sort_by_key(|(_, usage)| Reverse(state(usage).0)),
-            Some(Order::Name) => all.sort_by_key(|(name, _)| *name),
-            Some(Order::Size) => all.sort_by_key(|(_, usage)| Reverse(usage.used_bytes)),
-            Some(Order::Reads) => all.sort_by_key(|(_, usage)| Reverse(usage.reads_per_minute)),
-            Some(Order::Writes) => all.sort_by_key(|(_, usage)| Reverse(usage.writes_per_minute)),
-            Some(Order::P99) => all.sort_by_key(|(_, usage)| Reverse(usage.p99_us)),
+            Some(Order::State) => all.sort_by_key(|tenant| Reverse(tenant.rank)),
+            Some(Order::Name) => all.sort_by_key(|tenant| tenant.name),
+            Some(Order::Size) => all.sort_by_key(|tenant| Reverse(tenant.usage.used_bytes)),
+            Some(Order::Reads) => all.sort_by_key(|tenant| Reverse(tenant.usage.reads_per_minute)),
+            Some(Order::Writes) => all.sort_by_key(|tenant| Reverse(tenant.usage.writes_per_minute)),
+            Some(Order::P99) => all.sort_by_key(|tenant| Reverse(tenant.usage.p99_us)),
         }
         all
     }
