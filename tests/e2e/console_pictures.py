@@ -163,7 +163,8 @@ def many():
         replicas = [(place(i, (i + k) % 3) - 1) % 300 + 1 for k in range(3)]
         partitions.append(without(replicas, 117) if 117 in replicas else replicas)
     said = verdict("care", "n117 is dead. Nothing is lost.", "Users notice nothing. If another node fails now, some keys can't be read or written.",
-                   "If it won't come back, replace it:", "dhtctl node remove n117", "That happens by itself in 10 min.")
+                   "Start n117 again on 10.0.3.40:", "sudo systemctl restart storaged",
+                   "Otherwise other nodes take over in 10 min. If it won't come back, replace it now: dhtctl node remove n117")
     count = sum(117 in replicas for replicas in partitions)
     history = [(42, 42, 8_000, f"n117 died; 171 nodes took over {count // 3} partitions in 24 ms"),
                (41, 41, 2 * DAY, "65,536 partitions were placed on 300 nodes"), (1, 40, 2 * DAY, "300 nodes joined")]
@@ -180,21 +181,58 @@ def long_zones():
     return cluster(nodes, partitions, 41, history)
 
 
+def in_zones(zones: list[str]) -> dict:
+    """Nine nodes, which share the ring's lanes."""
+    nodes = [node(i + 1, zones[i % len(zones)], f"10.0.1.{i + 2}") for i in range(9)]
+    return cluster(nodes, [[1 + (i + k) % 9 for k in range(3)] for i in range(256)], 41, BEGIN)
+
+
+def similar_zones() -> dict:
+    return in_zones(["eu-central-1a", "eu-central-1b", "us-east-1a"])
+
+
+def long_words() -> dict:
+    """Names without a place to break them, and a long command."""
+    zones = [f"frankfurtammaindatacenternumberthreesecondfloorroom{letter}behindtheheavydoor" for letter in "abc"]
+    message = in_zones(zones)
+    for one in message["nodes"][::3]:
+        one |= dict(alive=False, silent_since=message["time"] - 14_000)
+    message["partitions"] = [sorted(replicas, key=lambda i: i % 3 == 1) for replicas in message["partitions"]]
+    message["viewleaders"][2] |= dict(name="", role="unreachable", address=f"viewleader2.{zones[0]}.example:39000")
+    command = (f"dhtctl storaged --data-dir='/tmp/ringleader  playground/s1' --listen=127.0.0.1:38000 --http=127.0.0.1:13800 --zone={zones[0]} "
+               "--leaders=127.0.0.1:39000,127.0.0.1:39001,127.0.0.1:39002")
+    said = verdict("care", f"Zone {zones[0]} is down: n1, n4 and n7 are dead. Nothing is lost.", "Users notice nothing.", "Start n1 again:",
+                   command, f"Or add a storage node in zone {zones[0]}, and then let it take over: dhtctl node remove n1 n4 n7")
+    message["from"] = "viewleader-frankfurt-am-main-1"
+    return message | dict(verdict=said, alarms=[f"too many viewleaders are in zone {zones[0]}"], stuck=[f"p17 waits for zone {zones[0]}"])
+
+
+def tenants() -> dict:
+    def tenant(name: str, absence: str | None = None, **figures: int) -> dict:
+        fields = "used_bytes connections watchers reads_per_minute writes_per_minute limited_per_minute bytes_per_second p99_us"
+        return dict(name=name, absence=absence, usage=dict.fromkeys(fields.split(), 0) | dict(quota_bytes=1 << 30) | figures)
+
+    return healthy() | dict(tenants=[
+        tenant("shop", used_bytes=7 << 20, connections=120, reads_per_minute=9_000, p99_us=2_500), tenant("bank", used_bytes=1 << 30),
+        tenant("blog", used_bytes=4096), tenant("fresh", "no credentials"), tenant("lost", "not served", quota_bytes=0)])
+
+
 def top_partitions(message: dict) -> dict:
-    """The event with the largest and busiest partitions. Nodes from n29 on are of an earlier version."""
+    """The event with the largest and busiest partitions. Nodes from n29 on are of an earlier version. Without a leader, n3 is silent."""
     def row(partition: int, factor: float, label: str = "–") -> dict:
         return dict(partition=partition, primary=message["partitions"][partition][0], keys=round(156 * factor),
                     bytes=round(PARTITION_BYTES * factor), reads=round(148 * factor), writes=round(37 * factor),
                     is_named=label[0] not in "–(", label=label)
 
     alive = [one["id"] for one in message["nodes"] if one["alive"]]
+    unanswered = [i for i in alive if i >= 29 or i == 3 and message.get("alone_since")]
     return dict(busiest=[row(77, 41, "config/flags"), row(203, 6, "(a key that you may not read)"), row(5, 1.2), row(140, 1.1), row(9, 1.08)],
                 largest=[row(131, 212, "orders:{acme}…"), row(18, 9, "_etcd/{shop}…"), row(250, 1.2), row(64, 1.1), row(3, 1.08)],
-                unanswered=[i for i in alive if i >= 29], versions={i: "0.7.0" for i in alive if i < 29})
+                unanswered=unanswered, versions={i: "0.7.0" for i in alive if i not in unanswered})
 
 
 SCENES = dict(healthy=healthy, dead=dead, replacing=replacing, no_majority=no_majority, outage=outage, draining=draining,
-              many=many, long_zones=long_zones, cut_off=dead)
+              many=many, long_zones=long_zones, similar_zones=similar_zones, long_words=long_words, tenants=tenants, cut_off=dead)
 
 
 # ------------------------------------------------------------------------------------------------ a viewleader's HTTP port
@@ -294,7 +332,7 @@ FIND_A_KEY = "const key = document.getElementById('key'); key.value = 'hello'; k
 
 def main(what="readme", place=None, *only):
     if what == "serve":
-        print(serve(place or "healthy"))
+        print(serve(place or "healthy"), flush=True)
         return threading.Event().wait()
     browser = Browser()
     try:

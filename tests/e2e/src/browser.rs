@@ -66,6 +66,16 @@ impl Browser {
         self.ask("POST", "/url", &json!({ "url": url })).map(drop)
     }
 
+    /// Gives pages this width, in CSS pixels.
+    ///
+    /// # Errors
+    /// If Chromium refuses it.
+    pub fn set_width(&self, width: u32) -> Result<()> {
+        let size = json!({ "width": width, "height": 1000, "deviceScaleFactor": 1, "mobile": false });
+        let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
+        self.ask("POST", "/goog/cdp/execute", &command).map(drop)
+    }
+
     /// The value of a JavaScript expression in the page.
     ///
     /// # Errors

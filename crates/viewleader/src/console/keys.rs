@@ -40,11 +40,24 @@ pub(super) fn router<S>(service: LeadersService) -> Router<S> {
 
 async fn browse(
     State((service, permits)): State<(LeadersService, Arc<Semaphore>)>,
-    Extension(mut principal): Extension<Principal>,
-    Query(Wanted { prefix, after, key }): Query<Wanted>,
+    Extension(principal): Extension<Principal>,
+    Query(wanted): Query<Wanted>,
     headers: HeaderMap,
 ) -> Result<Response, Refusal> {
-    origins::reader(&headers, &[]).map_err(|why| (StatusCode::FORBIDDEN, why.to_owned()))?;
+    let origin = origins::reader(&headers, &origins::http_addresses(&service));
+    let origin = origin.map_err(|why| (StatusCode::FORBIDDEN, why.to_owned()))?;
+    let found = find(&service, &permits, principal, wanted).await;
+    let headers = [(header::CACHE_CONTROL, "no-store"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    // The page shows refusals too.
+    Ok(origins::allow(origin, (headers, found.map(Json)).into_response()))
+}
+
+async fn find(
+    service: &LeadersService,
+    permits: &Semaphore,
+    mut principal: Principal,
+    Wanted { prefix, after, key }: Wanted,
+) -> Result<Value, Refusal> {
     let (prefix, after, key) = (Bytes::from(prefix), parse_key(after.as_deref())?, parse_key(key.as_deref())?);
     let allowed = principal.check(&Action::Read(key.as_ref().unwrap_or(&prefix)));
     allowed.map_err(|denied| (StatusCode::FORBIDDEN, denied.to_string()))?;
@@ -57,9 +70,7 @@ async fn browse(
             None => list(&client.hiding_namespaces(), prefix, after.unwrap_or_default()).await,
         }
     };
-    let found = read.await.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
-    let headers = [(header::CACHE_CONTROL, "no-store"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
-    Ok((headers, Json(found)).into_response())
+    read.await.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
 }
 
 fn parse_key(json: Option<&str>) -> Result<Option<Bytes>, Refusal> {

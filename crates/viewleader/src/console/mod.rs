@@ -115,11 +115,6 @@ async fn watch(
         }
         Ok::<_, Infallible>(message)
     });
-    let headers =
-        [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store"), (header::VARY, "Origin")];
-    let mut response = (headers, Body::from_stream(events)).into_response();
-    if let Some(origin) = origin {
-        response.headers_mut().insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    }
-    response
+    let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
+    origins::allow(origin, (headers, Body::from_stream(events)).into_response())
 }

@@ -4,6 +4,7 @@
 
 use crate::services::LeadersService;
 use axum::http::{HeaderMap, HeaderValue, header};
+use axum::response::Response;
 use std::borrow::Cow;
 
 /// Where browsers reach the viewleaders, each `host:port`.
@@ -34,6 +35,15 @@ pub(super) fn reader(headers: &HeaderMap, viewleaders: &[String]) -> Result<Opti
     let is_own = headers.get(header::HOST).is_some_and(|host| host == page);
     let is_member = text.starts_with("http://") && viewleaders.iter().any(|member| numeric(member) == numeric(page));
     if is_own || is_member { Ok(Some(origin.clone())) } else { refused }
+}
+
+/// Lets the page that [`reader`] has accepted read the response.
+pub(super) fn allow(origin: Option<HeaderValue>, mut response: Response) -> Response {
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Origin"));
+    if let Some(origin) = origin {
+        response.headers_mut().insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    }
+    response
 }
 
 /// Replaces `localhost` with `127.0.0.1`. People open `localhost:39080` where the viewleader names itself `127.0.0.1:39080`.

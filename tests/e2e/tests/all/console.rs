@@ -2,10 +2,15 @@
 
 use anyhow::{Context, Result, ensure};
 use e2e::browser::Browser;
-use e2e::status::{ALL_RIGHT, node_name};
+use e2e::dhtctl_commands::run;
+use e2e::status::{ALL_RIGHT, await_status, await_verdict, node_name};
 use e2e::{Playground, Role, playground};
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
+
+const NO_MAJORITY: &str = "The viewleaders have no majority.";
 
 /// A page that is open while something happens.
 fn open_console(playground: &Playground) -> Result<Browser> {
@@ -16,7 +21,7 @@ fn open_console(playground: &Playground) -> Result<Browser> {
     Ok(browser)
 }
 
-/// A server that was started with a command from the page.
+/// A process that ends with the test.
 struct Started(Child);
 
 impl Drop for Started {
@@ -63,7 +68,51 @@ fn start(command: &str) -> Result<Started> {
     Ok(Started(child))
 }
 
-/// Guards against a page that stops with the viewleader that it came from, and against a command that doesn't start it again.
+/// P62 (lasting knowledge). Guards against a viewleader that never met a dead server, and so names a wrong command or none.
+#[test]
+#[ignore = "slow"]
+fn the_commands_for_dead_servers_survive_a_new_leader_and_a_restart() -> Result<()> {
+    let playground = Playground::start(&[], e2e::FEW_PARTITIONS)?;
+    kill_and_follow_the_advice(&playground).with_context(|| playground.log_tails())
+}
+
+fn kill_and_follow_the_advice(playground: &Playground) -> Result<()> {
+    let (leaders, viewleaders) = (playground.leaders()?, playground.of(Role::Viewleader)?);
+    let command = |status: &Value| status["verdict"]["command"].as_str().unwrap_or_default().to_owned();
+    let leader = |status: &Value| {
+        let member = status["leaders"].as_array()?.iter().find(|member| member["role"] == "leader")?;
+        viewleaders.iter().find(|process| member["address"] == process.grpc.as_str())
+    };
+    let servers = playground.processes()?;
+    playground::await_condition("each viewleader has stored the notes", || {
+        let stored =
+            viewleaders.iter().map(|it| std::fs::read_to_string(it.data_dir.join("tasks")).unwrap_or_default());
+        let is_complete = |notes: String| servers.iter().all(|it| notes.contains(&*it.data_dir.to_string_lossy()));
+        Ok(stored.into_iter().all(is_complete))
+    })?;
+
+    let node = playground.of(Role::Storaged)?.remove(0);
+    let sentence = format!("{} is dead.", node_name(&leaders, &node)?);
+    playground.kill(&node)?;
+    let before = await_verdict(&leaders, &sentence)?;
+    playground.kill(leader(&before).context("a leader")?)?;
+    let after = await_verdict(&leaders, &sentence)?;
+    ensure!(command(&after) == command(&before), "{after}");
+    let _node = start(&command(&after))?;
+
+    let missing = await_verdict(&leaders, "Viewleader ")?;
+    playground.kill_all(Role::Viewleader)?;
+    let _first = start(&command(&missing))?;
+    let alone = await_status(&leaders, "a viewleader that is alone names a command", |status| {
+        status["verdict"]["sentence"] == NO_MAJORITY && !command(status).is_empty()
+    })?;
+    let _second = start(&command(&alone))?;
+    let _third = start(&command(&await_verdict(&leaders, "Viewleader ")?))?;
+    await_verdict(&leaders, ALL_RIGHT).map(drop)
+}
+
+/// Guards against a page that stops with the viewleader that it came from, in whole or in part, and against a command that doesn't
+/// start it again. Also guards against a dead node that looks alive while the viewleaders have no majority.
 #[test]
 #[ignore = "slow: needs Chromium and its driver"]
 fn the_page_continues_with_another_viewleader() -> Result<()> {
@@ -78,12 +127,102 @@ fn kill_the_pages_viewleader(playground: &Playground) -> Result<()> {
     browser.await_text("#live", |text| text == "live from v2" || text == "live from v3")?;
     browser.await_text("#sentence", |text| text == "Viewleader v1 is missing.")?;
     let command = browser.evaluate("document.querySelector('#command').textContent")?;
-    let _viewleader = start(command.as_str().unwrap_or_default())?;
+    run(&playground.leaders()?, "setr greeting hello", 0)?;
+    browser.evaluate("document.querySelector('#prefix-form').requestSubmit()")?;
+    browser.await_text("#key-rows", |text| text == "greeting")?;
+    browser.evaluate("document.querySelector('#key-rows button').click()")?;
+    browser.await_text("#value", |text| text == "hello")?;
+    let viewleader = start(command.as_str().unwrap_or_default())?;
     browser.await_text("#sentence", |text| text == ALL_RIGHT)?;
     let victim = playground.of(Role::Storaged)?.remove(0);
     let name = node_name(&playground.leaders()?, &victim)?;
     playground.kill(&victim)?;
     browser.await_text("#sentence", |text| text.starts_with(&format!("{name} is dead.")))?;
+
+    let victim = playground.of(Role::Storaged)?.remove(1);
+    let row = format!("#node-rows [data-key='{}'] [data-f=state]", &node_name(&playground.leaders()?, &victim)?[1..]);
+    drop(viewleader);
+    playground.kill(&playground.of(Role::Viewleader)?.remove(1))?;
+    browser.await_text("#sentence", |text| text == NO_MAJORITY)?;
+    browser.await_text(&row, |text| text == "alive")?;
+    playground.kill(&victim)?;
+    browser.await_text(&row, |text| text == "silent")?;
+    browser.await_text("#nodes-sum", |text| text == "1 of 3 alive").map(drop)
+}
+
+/// Opens a scene of `console_pictures.py`, an invented cluster. Returns the process that serves it.
+fn open_scene(browser: &Browser, scene: &str) -> Result<Started> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/console_pictures.py");
+    let mut server = Started(Command::new("python3").args([script, "serve", scene]).stdout(Stdio::piped()).spawn()?);
+    let url = BufReader::new(server.0.stdout.take().context("stdout is piped")?).lines().next();
+    browser.open(&url.context("the script prints its address")??)?;
+    browser.await_text("#hub", |text| text.contains("partitions"))?;
+    Ok(server)
+}
+
+/// Guards against text that is cut off without a sign or covers its neighbour, and against a wrapped command that is copied wrongly.
+#[test]
+#[ignore = "slow: needs Python, Chromium and its driver"]
+fn long_names_and_commands_are_shown_whole() -> Result<()> {
+    let browser = Browser::start()?;
+    let _scene = open_scene(&browser, "long_words")?;
+    // The list in `#nodes` reaches into the page's margin on purpose.
+    let cut = "[...document.querySelectorAll('html, main :not(#nodes)')]
+        .filter(it => it.clientWidth && it.scrollWidth > it.clientWidth + 1 && getComputedStyle(it).textOverflow != 'ellipsis')
+        .map(it => it.id || it.className || it.tagName)";
+    for width in [1400, 800, 360] {
+        browser.set_width(width)?;
+        let cut = browser.evaluate(cut)?;
+        ensure!(cut == json!([]), "too wide in a window of {width} pixels: {cut}");
+        let copied =
+            browser.evaluate("document.querySelector('#command-box button').click(), String(getSelection())")?;
+        ensure!(copied == browser.evaluate("document.querySelector('#command').textContent")?, "{copied}");
+    }
+    Ok(())
+}
+
+/// Guards against lanes that can't be told apart, or that are drawn over each other.
+#[test]
+#[ignore = "slow: needs Python, Chromium and its driver"]
+fn each_zone_has_a_lane_and_a_label_of_its_own() -> Result<()> {
+    let browser = Browser::start()?;
+    let _scene = open_scene(&browser, "similar_zones")?;
+    for (zones, labels) in [
+        (json!(["eu-central-1a", "eu-central-1b", "us-east-1a"]), json!(["z1", "z2", "z3"])),
+        (json!(["eu-central-1a", "eu-central-1b", ""]), json!(["–", "1a", "1b"])),
+        (json!(["eu-central-1a", "eu-central-1b"]), json!(["1a", "1b"])),
+        (json!(["datacentre1", "datacentre2"]), json!(["1", "2"])),
+        (json!(["eu-west", "us-west"]), json!(["eu", "us"])),
+    ] {
+        let shown = browser.evaluate(&format!(
+            "import('/console/cluster.js').then(({{ cluster, learn }}) => {{
+                learn({{ nodes: cluster.nodes.map((node, i) => ({{ ...node, zone: {zones}[i % {zones}.length] }})) }});
+                return cluster.lanes.map(lane => lane.label);
+            }})"
+        ))?;
+        ensure!(shown == labels, "{zones} have the labels {shown}");
+    }
+    browser.await_text("#zones", |text| text == "eu eu-westus us-west").map(drop)
+}
+
+#[test]
+#[ignore = "slow: needs Python, Chromium and its driver"]
+fn the_filter_finds_each_state_that_a_tenant_shows() -> Result<()> {
+    let browser = Browser::start()?;
+    let _scene = open_scene(&browser, "tenants")?;
+    for (state, name) in [
+        ("idle", "blog"),
+        ("connections", "shop"),
+        ("full", "bank"),
+        ("no credentials", "fresh"),
+        ("not served", "lost"),
+    ] {
+        browser.evaluate(&format!(
+            "Object.assign(document.getElementById('tenant'), {{ value: '{state}' }}).dispatchEvent(new Event('input'))"
+        ))?;
+        browser.await_text("#namespace-rows", |text| text.starts_with(name) && text.contains(state))?;
+        browser.await_text("#namespaces-sum", |text| text.ends_with(" 1 found"))?;
+    }
     Ok(())
 }
 

@@ -38,8 +38,20 @@ pub(crate) fn alive_or_dead(alive: bool) -> &'static str {
     if alive { "alive" } else { "dead" }
 }
 
-fn node_state(node: &NodeInfo, is_sick: bool) -> String {
-    let life = if is_sick { "sick" } else { alive_or_dead(node.alive) };
+/// Whether only the view says that the node is alive: there is no leader, or the leader has not heard the node.
+fn is_unheard(node: &NodeStatus) -> bool {
+    node.info.alive && node.heartbeat_age_ms.is_none()
+}
+
+fn life(node: &NodeStatus, details: &StatusDetails) -> &'static str {
+    match details.sick.contains_key(&node.info.id) {
+        true => "sick",
+        false if is_unheard(node) => "unknown",
+        false => alive_or_dead(node.info.alive),
+    }
+}
+
+fn node_state(node: &NodeInfo, life: &str) -> String {
     match node.duty {
         Duty::Active => life.to_owned(),
         duty => format!("{life}, {}", duty_name(duty)),
@@ -55,9 +67,9 @@ pub(crate) fn duty_name(duty: Duty) -> &'static str {
     }
 }
 
-/// A node's keys and bytes are those of its partitions, which go on growing while the node is dead.
+/// A node's keys and bytes are those of its partitions, which go on growing while the node is dead. Only a leader knows them.
 pub(crate) fn while_alive(node: &NodeStatus, size: String) -> String {
-    if node.info.alive { size } else { "–".to_owned() }
+    if node.info.alive && !is_unheard(node) { size } else { "–".to_owned() }
 }
 
 pub(crate) fn nodes_table(nodes: &[NodeStatus], details: &StatusDetails) -> String {
@@ -67,7 +79,7 @@ pub(crate) fn nodes_table(nodes: &[NodeStatus], details: &StatusDetails) -> Stri
             node.info.id.to_string(),
             node.info.address.clone(),
             if node.info.zone.is_empty() { "–".to_owned() } else { node.info.zone.clone() },
-            node_state(&node.info, details.sick.contains_key(&node.info.id)),
+            node_state(&node.info, life(node, details)),
             node.heartbeat_age_ms.map_or("–".to_owned(), |age| format!("{age} ms ago")),
             node.partitions.to_string(),
             node.primaries.to_string(),
@@ -112,7 +124,7 @@ pub(crate) fn nodes_summary(nodes: &[NodeStatus], details: &StatusDetails) -> St
         vec![
             if zone.is_empty() { "–" } else { zone }.to_owned(),
             nodes.len().to_string(),
-            alive().count().to_string(),
+            if alive().any(|node| is_unheard(node)) { "unknown".to_owned() } else { alive().count().to_string() },
             format!("{} to {}", partitions().min().unwrap_or(0), partitions().max().unwrap_or(0)),
             nodes.iter().map(|node| node.primaries).sum::<u32>().to_string(),
             alive().map(|node| node.keys).sum::<u64>().to_string(),
@@ -163,7 +175,8 @@ pub(crate) fn node_json(node: &NodeStatus, details: &StatusDetails) -> Value {
 }
 
 fn servers_text(view: &View) -> String {
-    let row = |node: &NodeInfo| vec![node.id.to_string(), node.address.clone(), node_state(node, false)];
+    let row =
+        |node: &NodeInfo| vec![node.id.to_string(), node.address.clone(), node_state(node, alive_or_dead(node.alive))];
     let rows: Vec<_> = view.nodes.values().map(row).collect();
     format!("epoch {}\n\n{}", view.epoch.0, output::table(&["node", "address", "state"], &rows))
 }
@@ -215,6 +228,17 @@ pub(crate) mod tests {
             servers_json(&view)["servers"][1],
             json!({ "node": 2, "address": "127.0.0.1:38002", "http_address": "127.0.0.1:13802", "alive": false })
         );
+    }
+
+    /// Guards against a dead node that is shown as alive because no leader watches it.
+    #[test]
+    fn without_a_leader_no_node_is_called_alive() {
+        let unheard = |id| NodeStatus { heartbeat_age_ms: None, ..node_status(node(id, true)) };
+        for count in [1, ROWS_MAX as u64 + 1] {
+            let text = nodes_summary(&Vec::from_iter((1..=count).map(unheard)), &StatusDetails::default());
+            let row = text.lines().nth(1).unwrap();
+            assert!(row.contains("unknown") && !row.contains("alive"), "{text}");
+        }
     }
 
     /// Guards against a node that is about to leave and looks like any other.

@@ -3,7 +3,10 @@
 const SILENCE_MAX_MS = 2500;      // a viewleader speaks at least once a second
 const PAUSE_MS = 500;             // after all of them have failed
 
-let origins = [location.origin], at = 0, failed = 0, source, watchdog;
+let origins = [location.origin], at = 0, failed = 0, source, watchdog, heardFrom = location.origin;
+
+/** The viewleader that the page has last heard from. */
+export const liveOrigin = () => heardFrom;
 
 /** Where else to ask. The page's own viewleader stays the first. */
 export function learnOrigins(addresses) {
@@ -25,9 +28,11 @@ export function connect(receive, receiveTop) {
     clearTimeout(watchdog);
     watchdog = setTimeout(next, SILENCE_MAX_MS);
   };
-  source = new EventSource(`${origins[at]}/console/events`);
+  const origin = origins[at];
+  source = new EventSource(`${origin}/console/events`);
   source.onmessage = ({ data }) => {
     failed = 0;
+    heardFrom = origin;
     wait();
     receive(JSON.parse(data));
   };

@@ -1,5 +1,6 @@
 // Lists keys by prefix, and shows a value. Both are users' text, and never become markup.
 
+import { liveOrigin } from "./connection.js";
 import { counted, span } from "./format.js";
 import { $, put, rows } from "./rows.js";
 
@@ -18,9 +19,11 @@ const text = bytes => typeof bytes === "string" ? bytes : `base64:${bytes.base64
  * @param {(answer: any) => void} show
  */
 async function ask(query, show) {
-  const request = ++requests;
+  const request = ++requests, origin = liveOrigin();
   try {
-    const response = await fetch(`${location.origin}/console/keys?${new URLSearchParams(query)}`);
+    const response = await fetch(`${origin}/console/keys?${new URLSearchParams(query)}`).catch(() => {
+      throw new Error(`the viewleader at ${origin} doesn't answer this browser; try again, or open the console of one that runs`);
+    });
     if (!response.ok) throw new Error(await response.text());
     const answer = await response.json();
     if (request === requests) show(answer);

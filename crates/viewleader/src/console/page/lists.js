@@ -1,14 +1,14 @@
 // Everything below and beside the ring that is a plain list.
 
 import { counted, latency, list, number, perSecond, span } from "./format.js";
-import { $, put, putWithCode, rows } from "./rows.js";
+import { $, put, putCommand, putWithCode, rows } from "./rows.js";
 
 const SECONDS = 60;
 
 export function showViewleaders({ viewleaders, from }) {
   const leader = viewleaders.find(member => member.role === "leader");
   put($("group-sum"), leader ? `${leader.name} leads since term ${leader.term}` : "none of them leads");
-  put($("leaders"), `export DHT_LEADERS=${viewleaders.map(member => member.address).join()}`);
+  putCommand($("leaders"), `export DHT_LEADERS=${viewleaders.map(member => member.address).join()}`);
   rows("group-rows", viewleaders, member => member.id, (member, row) => {
     const link = row.querySelector("a"), there = member.role !== "unreachable";
     row.className = there ? "" : "missing";

@@ -1,6 +1,6 @@
 // The page: a message comes in, and everything that it changes is shown. It only reads.
 
-import { cluster, learn } from "./cluster.js";
+import { cluster, learn, learnTop } from "./cluster.js";
 import { connect, learnOrigins } from "./connection.js";
 import { span } from "./format.js";
 import { browseKeys } from "./keys.js";
@@ -8,7 +8,7 @@ import { showAlarms, showBackups, showFronts, showHistory, showLocks, showTraffi
 import { showNodes } from "./nodes.js";
 import { showPartitions } from "./partitions.js";
 import * as ring from "./ring.js";
-import { $, put, putWithCode } from "./rows.js";
+import { $, put, putCommand, putWithCode } from "./rows.js";
 import { sha1 } from "./sha1.js";
 import { browseTenants, showTenants } from "./tenants.js";
 
@@ -54,6 +54,7 @@ function render() {
   showTraffic(cluster);
   showHistory(cluster);
   showLocks(cluster);
+  ring.showZones();
   ring.draw();
 }
 
@@ -63,10 +64,10 @@ function showVerdict(verdict) {
   document.title = { fine: "", care: "▲ ", bad: "✕ " }[level] + (level === "fine" ? "" : `${sentence} `) + "Ringleader";
   $("verdict").dataset.level = level;
   $("sign").setAttribute("d", SIGNS[level]);
-  for (const part of ["sentence", "advice", "command", "afterwards"]) put($(part), verdict[part]);
-  putWithCode($("meaning"), verdict.meaning);
+  for (const part of ["sentence", "advice"]) put($(part), verdict[part]);
+  for (const part of ["meaning", "afterwards"]) putWithCode($(part), verdict[part]);
+  putCommand($("command"), verdict.command);
   $("command-box").hidden = !verdict.command;
-  $("command").title = verdict.command;
 }
 
 const silence = ms => ({
@@ -82,7 +83,7 @@ connect(message => {
   document.querySelector("main").hidden = false;
   show();
 }, top => {
-  cluster.top = top;
+  learnTop(top);
   show();
 });
 setInterval(show, 1000);

@@ -1,5 +1,6 @@
 // The storage nodes: a row for each, and small squares as an overview if there are many.
 
+import { isDown } from "./cluster.js";
 import { counted, nodeName, number, size, span } from "./format.js";
 import { light } from "./ring.js";
 import { $, put, rows } from "./rows.js";
@@ -9,7 +10,7 @@ const ROWS_MAX = 12, ZONES_MAX = 6;
 let chosen = 0;                   // the node whose partitions the ring shows alone
 let shown;
 
-const trouble = node => 4 * (!node.alive || !!node.sickness) + 2 * (node.duty !== "active") + !!(node.arriving || node.low_space);
+const trouble = node => 4 * (isDown(node) || !!node.sickness) + 2 * (node.duty !== "active") + !!(node.arriving || node.low_space);
 const versionOf = node => shown.top?.versions[node.id];
 const sorted = sortable($("nodes"), {
   name: byText(node => nodeName(node.id)),
@@ -32,13 +33,12 @@ export function showNodes(cluster) {
   const { nodes, lanes, laneOf } = cluster, many = nodes.length > ROWS_MAX;
   if (!cluster.byId.has(chosen)) chosen = 0;
   const colour = node => `var(--n${lanes[laneOf.get(node.id)].colour})`;
-  const alive = nodes.filter(node => node.alive).length;
-  put($("nodes-sum"), details(cluster.byId.get(chosen)) || `${number(alive)} of ${number(nodes.length)} alive`);
+  put($("nodes-sum"), details(cluster.byId.get(chosen)) || `${aliveOf(nodes)} of ${number(nodes.length)} alive`);
   put($("safety"), safety(cluster));
   showCells(many ? nodes : [], colour);
   rows("node-rows", sorted(nodes), node => node.id, (node, row) => {
     const share = filled(node), bar = row.querySelector(".bar");
-    row.className = !node.alive ? "dead" : node.low_space || node.sickness ? "full" : "";
+    row.className = isDown(node) ? "dead" : node.low_space || node.sickness ? "full" : "";
     row.style.setProperty("--colour", colour(node));
     row.querySelector(".node").setAttribute("aria-pressed", node.id === chosen);
     bar.hidden = share === undefined;
@@ -51,12 +51,14 @@ export function showNodes(cluster) {
   rows("stuck", cluster.stuck || [], text => text, text => ({ text }));
 }
 
+const aliveOf = nodes => nodes.some(node => node.life === "unknown") ? "?" : number(nodes.filter(node => node.life === "alive").length);
+
 /** What may fail, and how many nodes are alive in each zone. */
 function safety({ may_fail: mayFail, nodes }) {
   const zones = [...new Set(nodes.map(node => node.zone))].sort(), groups = new Set(nodes.map(node => node.group).filter(Boolean));
   const ofZone = zone => {
     const all = nodes.filter(node => node.zone === zone);
-    return `${zone || "–"} ${number(all.filter(node => node.alive).length)}/${number(all.length)}`;
+    return `${zone || "–"} ${aliveOf(all)}/${number(all.length)}`;
   };
   return [mayFail && `May fail now: ${mayFail}.`, zones.length > 1 && zones.length <= ZONES_MAX && `Alive by zone: ${zones.map(ofZone).join(", ")}.`,
     groups.size && `${counted(groups.size, "group")}.`].filter(Boolean).join(" ");
@@ -71,6 +73,7 @@ function filled(node) {
 function state(node, now) {
   if (node.sickness) return "sick";
   if (!node.alive) return node.silent_since ? `dead for ${span(now - node.silent_since)}` : "dead";
+  if (node.life !== "alive") return node.life;
   if (node.duty === "draining") return node.partitions ? `draining, ${number(node.partitions)} left` : "drained, can be stopped";
   const words = [node.low_space ? "disk nearly full" : node.arriving ? `filling, ${filled(node)} %` : node.duty !== "active" ? node.duty
     : node.partitions ? "alive" : "alive, empty"];
@@ -88,7 +91,7 @@ function showCells(nodes, colour) {
   $("cells").hidden = !nodes.length;
   rows("cells", cells, node => node.id, (node, cell) => {
     cell.title = `${nodeName(node.id)}, zone ${node.zone || "–"}${inGroup(node)}, ${state(node, shown.now)}, ${size(node.bytes)}`;
-    cell.className = !node.alive ? "gone" : node.low_space || node.sickness || node.duty !== "active" ? "news" : "";
+    cell.className = isDown(node) ? "gone" : node.low_space || node.sickness || node.duty !== "active" ? "news" : "";
     cell.tabIndex = node.id === (chosen || cells[0].id) ? 0 : -1;
     cell.style.setProperty("--colour", colour(node));
     cell.style.setProperty("--full", `${Math.round(100 * node.bytes / most)}%`);

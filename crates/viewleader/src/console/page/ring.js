@@ -1,8 +1,8 @@
 // The ring: a lane for each node, or for each group of them, and in it the partitions that it stores.
 
-import { cluster } from "./cluster.js";
+import { cluster, isDown } from "./cluster.js";
 import { nodeName, number } from "./format.js";
-import { $ } from "./rows.js";
+import { $, rows } from "./rows.js";
 
 const TAU = 2 * Math.PI, SLOT = .15, FLIGHT_MS = 450, DRAWN_MAX = 1024, ARCS = 512;
 const dial = $("dial"), canvas = dial.querySelector("canvas"), pen = canvas.getContext("2d");
@@ -32,7 +32,7 @@ function layout(time) {
   const width = (rim - core) / Math.max(3, cluster.lanes.length), ease = still.matches ? 1 : 1 - Math.exp((last - time) / 80);
   last = time;
   lanes = cluster.lanes.map((lane, i) => {
-    const goal = [rim - (i + 1) * width + 3, rim - i * width], before = lanes.find(({ label }) => label === lane.label)?.span;
+    const goal = [rim - (i + 1) * width + 3, rim - i * width], before = lanes.find(({ key }) => key === lane.key)?.span;
     const from = before || (lanes.length ? [goal[0], goal[0]] : goal), track = new Path2D();
     const span = goal.map((r, end) => Math.abs(r - from[end]) < .3 ? r : from[end] + (r - from[end]) * ease);
     sector(track, turn(0), turn(1), span);
@@ -53,7 +53,7 @@ function marks(time) {
         const lane = cluster.laneOf.get(node);
         if (lane === undefined || (lit && node !== lit)) return;
         held[lane] = true;
-        if (i > 0 || cluster.lacks[id] === 2 || !cluster.byId.get(node).alive) return;
+        if (i > 0 || cluster.lacks[id] === 2 || isDown(cluster.byId.get(node))) return;
         if (flights.has(id)) flying.push({ id, from, to, lane, ...flights.get(id) }); else led[lane] = (led[lane] || 0) + 1;
       });
     }
@@ -95,7 +95,7 @@ function spoke(id) {
   sector(clear, at - half - 3 / rim, at + half + 3 / rim, [core - 1, rim + 1]);
   fill(clear, "bg");
   cluster.partitions[id].forEach((node, i) => {
-    const lane = lanes[cluster.laneOf.get(node)], path = new Path2D(), alive = cluster.byId.get(node)?.alive;
+    const lane = lanes[cluster.laneOf.get(node)], path = new Path2D(), alive = !isDown(cluster.byId.get(node));
     if (!lane) return;
     sector(path, at - half, at + half, [lane.span[0] + 1, lane.span[1] - 1]);
     fill(path, `n${lane.colour}`, !alive ? 0 : i ? .3 : 1);
@@ -143,6 +143,14 @@ export function draw(time = performance.now()) {
   if (sliding || flying) soon();
 }
 
+/** Says which zone each lane stands for, if nodes share lanes by zone. */
+export function showZones() {
+  rows("zones", cluster.lanes.filter(lane => "zone" in lane), lane => lane.key, ({ label, zone, colour }, row) => {
+    row.style.setProperty("--colour", `var(--n${colour})`);
+    return { label, zone: label === zone ? "" : zone || "no zone" };
+  });
+}
+
 const element = (tag, className, text = "") => Object.assign(document.createElement(tag), { className, textContent: text });
 
 /** The middle of the ring, and what a screen reader says. */
@@ -157,8 +165,8 @@ function describe(id) {
     return hub.replaceChildren(element("b", "", number(all)), element("div", "", "partitions"), element("div", "", what));
   }
   const lines = partitions[id].map((node, i) => {
-    const gone = !cluster.byId.get(node)?.alive, primary = !i && lacks[id] < 2;
-    return { text: `${nodeName(node)} ${gone ? "is dead" : primary ? "is the primary" : "has a copy"}`, gone, primary, lane: cluster.lanes[cluster.laneOf.get(node)] };
+    const known = cluster.byId.get(node), gone = isDown(known), primary = !i && lacks[id] < 2;
+    return { text: `${nodeName(node)} ${gone ? `is ${known?.life ?? "dead"}` : primary ? "is the primary" : "has a copy"}`, gone, primary, lane: cluster.lanes[cluster.laneOf.get(node)] };
   }).sort((a, b) => a.gone - b.gone);
   dial.setAttribute("aria-valuetext", `p${id}: ${lines.map(line => line.text).join(", ")}`);
   hub.replaceChildren(element("b", "", `p${id}`), ...lines.map(({ text, gone, primary, lane }) => {

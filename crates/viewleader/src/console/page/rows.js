@@ -15,6 +15,13 @@ export function putWithCode(element, text = "") {
   element.replaceChildren(...text.split(/`([^`]+)`/).map((part, i) => i % 2 ? code(part) : part));
 }
 
+/** As `put`, for a command that may take several lines. They break at spaces and commas, and not at the hyphens of a flag. */
+export function putCommand(element, text = "") {
+  if (element.textContent === text) return;
+  const word = letters => Object.assign(document.createElement("span"), { textContent: letters });
+  element.replaceChildren(...text.split(/( +)|(?<=,)/).filter(Boolean).map(part => part[0] === " " ? part : word(part)));
+}
+
 /** One child of `#id` for each item, made from the template `#id-row`. `update` returns texts for the fields (data-f). */
 export function rows(id, items, key, update) {
   const parent = $(id), before = new Map([...parent.children].map(row => [row.dataset.key, row]));

@@ -5,7 +5,7 @@ import { $, put, rows } from "./rows.js";
 import { byText, largestFirst, sortable } from "./sorting.js";
 
 const ROWS_MAX = 200;
-const TROUBLES = ["full", "throttled", "nearly full", "not loaded"];      // the worst first
+const TROUBLES = ["not served", "full", "throttled", "nearly full", "not loaded"];      // the worst first
 
 const calls = usage => usage.reads_per_minute + usage.writes_per_minute;
 const largest = field => largestFirst(tenant => tenant.usage[field]);
@@ -26,7 +26,8 @@ const COLUMNS = {
 /** `browseTenants` sets it before the first message arrives. */
 let sorted;
 
-function troubleOf(usage) {
+function troubleOf({ usage, absence }) {
+  if (absence) return TROUBLES.includes(absence) ? absence : "";
   if (!usage.quota_bytes) return "not loaded";
   if (usage.used_bytes >= usage.quota_bytes) return "full";
   if (usage.limited_per_minute) return "throttled";
@@ -36,6 +37,12 @@ function troubleOf(usage) {
 function activity(usage) {
   if (usage.connections) return counted(usage.connections, "connection");
   return calls(usage) ? "in use" : "idle";
+}
+
+/** The filter looks at the state that the row shows. */
+function judged(tenant) {
+  const trouble = troubleOf(tenant);
+  return { ...tenant, trouble, state: trouble || tenant.absence || activity(tenant.usage) };
 }
 
 function summary(all, matching) {
@@ -49,13 +56,14 @@ function summary(all, matching) {
 export function showTenants({ tenants }) {
   $("namespaces").hidden = !tenants.length;
   const filter = $("tenant").value.trim().toLowerCase();
-  const all = tenants.map(tenant => ({ ...tenant, trouble: troubleOf(tenant.usage) }));
-  const matching = all.filter(({ name, trouble }) => name.toLowerCase().includes(filter) || trouble.includes(filter));
+  const all = tenants.map(judged);
+  const matching = all.filter(({ name, state }) => name.toLowerCase().includes(filter) || state.includes(filter));
   put($("namespaces-sum"), summary(all, matching));
-  rows("namespace-rows", sorted(matching).slice(0, ROWS_MAX), tenant => tenant.name, ({ name, usage, trouble }, row) => {
+  rows("namespace-rows", sorted(matching).slice(0, ROWS_MAX), tenant => tenant.name, ({ name, usage, trouble, state }, row) => {
+    const known = bytes => usage.quota_bytes ? size(bytes) : "–";
     row.className = trouble ? "held" : "";
     return {
-      name, state: trouble || activity(usage), size: size(usage.used_bytes), quota: size(usage.quota_bytes),
+      name, state, size: known(usage.used_bytes), quota: known(usage.quota_bytes),
       reads: perSecond(usage.reads_per_minute), writes: perSecond(usage.writes_per_minute), bytes: size(usage.bytes_per_second),
       watchers: number(usage.watchers), p99: latency(usage.p99_us),
     };

@@ -314,7 +314,21 @@ async fn operators_see_all_tenants_and_a_tenant_sees_itself() -> Result<()> {
     ensure!(metric(&all, "etcd_debugging_mvcc_watcher_total", "shop").await == Some(1.0));
     ensure!(metric(&front.http, "etcd_server_has_leader", "default").await == Some(1.0));
     ensure!(metric(&front.http, "etcd_server_has_leader", "shop").await.is_none());
-    Ok(())
+
+    let await_states = async |states: &[&str]| {
+        let is_listed =
+            |top: Value| top["namespaces"].as_array().into_iter().flatten().map(|it| &it["state"]).eq(states);
+        eventually("top follows a new tenant", async || json(&leaders, "top --filter fresh").is_ok_and(is_listed)).await
+    };
+    run(&leaders, "namespace create fresh", 0)?;
+    await_states(&["no credentials"]).await?;
+    issue(&playground, "fresh", "")?;
+    await_states(&["idle"]).await?;
+    run(&leaders, "namespace remove fresh --yes", 0)?;
+    run(&leaders, "namespace create fresh", 0)?;
+    await_states(&["no credentials"]).await?;
+    run(&leaders, "namespace remove fresh --yes", 0)?;
+    await_states(&[]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -330,6 +344,8 @@ async fn the_console_lists_namespaces_and_shows_names_as_text() -> Result<()> {
     browser.await_text("#namespace-rows", |text| {
         text.starts_with("bank") && text.contains("full") && text.contains("shop") && text.contains("<b>x</b>")
     })?;
+    run(&playground.leaders()?, "namespace create fresh", 0)?;
+    browser.await_text("#namespace-rows [data-key=fresh] [data-f=state]", |text| text == "no credentials")?;
     browser.evaluate("document.querySelector('#namespaces [value=writes]').click()")?;
     browser.await_text("#namespace-rows", |text| text.starts_with("shop"))?;
     browser.evaluate(
