@@ -10,7 +10,7 @@ cd "$(dirname "$0")/.."
 
 source tests/install.sh
 
-LAST_RELEASE=1fe3fea2
+LAST_RELEASE=a02ca541
 LAST_RELEASE_WITHOUT_GROUPS=747de459
 # The tests that RINGLEADER_LONG_TESTS changes, apart from those of the suites budget and etcd. The gate has run the others.
 LONGER='package(e2e) & test(/^(bank_transfers|engines|locks_and_leases|node_changes|watches_and_scans)::/)'
@@ -88,7 +88,7 @@ for suite in "${suites[@]}"; do
         book) # every command of the README and the book; needs root
             run cargo build --locked -p dhtctl --features opentelemetry
             run tests/book/run.py target/debug/dhtctl ;;
-        upgrade) # from the last release and back to it, under load
+        upgrade) # from the last release and back to it under load, and the rise of the protocol level
             build_release
             run tests/upgrade/run.py "$LAST_RELEASE"
             run tests/upgrade/fronts.py "$LAST_RELEASE"

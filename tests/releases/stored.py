@@ -69,6 +69,8 @@ def write(dhtctl, release, archive):
         # Paths and logs of the machine don't belong into the archive.
         for path in directory.glob("*/*.log"):
             path.unlink()
+        # A mebibyte of random bytes, which the next archiver writes again.
+        (directory / "archive/.reserve").unlink(missing_ok=True)
         with tarfile.open(archive, "w:xz") as tar:
             for path in sorted(directory.iterdir()):
                 tar.add(path, path.name)
