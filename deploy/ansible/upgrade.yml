@@ -22,4 +22,5 @@
       ansible.builtin.fail:
         msg: >-
           The upgrade stopped at {{ server }} on {{ inventory_hostname }}, because the cluster is not whole. The hosts after
-          it were not touched. Solve the problem above, or go back to the old programs, and run the playbook again.
+          it were not touched. Solve the problem above, or go back to the old programs if the protocol level has not risen,
+          and run the playbook again.

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the commands of the chart's README as they are written: see README.md.
 
-chart.py PROGRAM [PROGRAM_OF_0.4] [--program-of-0-5 PROGRAM] [--only STORY...]
+chart.py PROGRAM [PROGRAM_OF_0.4] [--program-of-0-5 PROGRAM] [--program-of-0-7 PROGRAM] [--only STORY...]
 """
 
 import argparse
@@ -24,8 +24,10 @@ from kubernetes import ControlPlane
 RELEASE_0_4 = "38026a86"
 RELEASE_0_5 = "747de459"
 RELEASE_0_6 = "1fe3fea2"
+RELEASE_0_7 = "a02ca541"
 IMAGE_OF_0_4 = "REGISTRY/ringleader:0.4"
 IMAGE_OF_0_5 = "REGISTRY/ringleader:0.5"
+IMAGE_OF_0_7 = "REGISTRY/ringleader:0.7"
 CRASHING_IMAGE = "REGISTRY/ringleader:CRASHES"
 CONTROLLERS = (
     "statefulset,deployment,replicaset,job,disruption,garbagecollector,namespace,serviceaccount,root-ca-cert-publisher,pvc-protection"
@@ -33,6 +35,7 @@ CONTROLLERS = (
 DHTCTL = "kubectl exec --namespace store deploy/ringleader-etcd -- /dhtctl"
 UPGRADE = "helm upgrade store deploy/helm --namespace store --reset-then-reuse-values"
 WAIT = "--wait --wait-for-jobs --timeout 5m"
+HOLD = """--set-json 'viewleaders.extraEnv=[{"name":"DHT_HOLD_PROTOCOL_LEVEL","value":"0.7"}]'"""
 # For one machine.
 SMALL = "identity.generate=true,partitions=16,viewleaders.replicas=1,storage.replicas=1,replication=1,fronts.replicas=1"
 # Each with a part of its error.
@@ -268,7 +271,7 @@ def back_to_0_4(trial: Trial) -> None:
 def to_and_from_0_5(trial: Trial) -> None:
     trial.install_small(IMAGE_OF_0_5, trial.unpack_chart(RELEASE_0_5))
     trial.shell(f"{DHTCTL} setr kept 1")
-    trial.shell(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:A")
+    trial.shell(f"{UPGRADE} {WAIT} {HOLD} --set image=REGISTRY/ringleader:A")
     trial.compare("REGISTRY/ringleader:A")
     # That chart needs a spare machine for its fronts.
     trial.kubelet.machines = 2
@@ -286,6 +289,19 @@ def to_and_from_0_6(trial: Trial) -> None:
     trial.compare("REGISTRY/ringleader:A")
     trial.shell(f"helm rollback store --namespace store {WAIT}")
     trial.compare("REGISTRY/ringleader:OLD")
+
+
+def to_and_from_0_7(trial: Trial) -> None:
+    """Back while the protocol level is held, and then forwards for good."""
+    trial.install_small(IMAGE_OF_0_7, trial.unpack_chart(RELEASE_0_7))
+    trial.shell(f"{DHTCTL} setr kept 1")
+    trial.shell(f"{UPGRADE} {WAIT} {HOLD} --set image=REGISTRY/ringleader:A")
+    trial.compare("REGISTRY/ringleader:A")
+    trial.shell(f"helm rollback store --namespace store {WAIT}")
+    trial.compare(IMAGE_OF_0_7)
+    trial.shell(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:B")
+    trial.until("the protocol level has risen", lambda: trial.status()["protocol_level"] == "0.8")
+    trial.require(trial.shell(f"{DHTCTL} getr kept").strip() == "1", "a key is lost")
 
 
 def rendered(trial: Trial) -> None:
@@ -390,18 +406,20 @@ def ipv6(trial: Trial) -> None:
 
 
 def main() -> None:
-    in_order = (install, from_0_4, back_to_0_4, to_and_from_0_5, to_and_from_0_6, rendered, cure, start_over, ipv6)
+    in_order = (install, from_0_4, back_to_0_4, to_and_from_0_5, to_and_from_0_6, to_and_from_0_7, rendered, cure, start_over, ipv6)
     stories = {story.__name__: story for story in in_order}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path)
     parser.add_argument("old", type=Path, nargs="?", help="the program in the image of 0.4; by default the same")
     parser.add_argument("--program-of-0-5", type=Path, help="by default the same")
+    parser.add_argument("--program-of-0-7", type=Path, help="by default the same")
     parser.add_argument("--only", choices=stories, nargs="+")
     arguments = parser.parse_args()
     machine = isolated_machine(arguments.program.resolve())
     with ExitStack() as stack:
         trial = Trial(machine, stack, (arguments.old or arguments.program).resolve())
         trial.kubelet.programs[IMAGE_OF_0_5] = (arguments.program_of_0_5 or arguments.program).resolve()
+        trial.kubelet.programs[IMAGE_OF_0_7] = (arguments.program_of_0_7 or arguments.program).resolve()
         for name in arguments.only or stories:
             stories[name](trial)
             print(f"{name} holds", flush=True)

@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Upgrades a running cluster from an earlier version, one server after the other, and goes back again. README.md explains it."""
+"""Upgrades a running cluster from an earlier version, goes back, and upgrades it for good. README.md explains it."""
 
 import argparse
+import hashlib
 import http.client
 import json
+import os
 import pathlib
 import signal
 import subprocess
@@ -17,6 +19,7 @@ WRITERS = 8
 READY_MAX_S = 60
 # Below the ports of outgoing connections, which could take the port of a server that is down.
 FIRST_PORT = 17000
+OLD_LEVEL, NEW_LEVEL = "0.7", "0.8"
 
 
 def program_of(version: str) -> pathlib.Path:
@@ -39,10 +42,21 @@ class Server:
         self.log = open(directory / f"{self.name}.log", "ab")
         self.process: subprocess.Popen | None = None
 
-    def start(self, program: pathlib.Path, leaders: str) -> None:
+    def start(self, program: pathlib.Path, leaders: str, holds: bool = False, joins: bool = False) -> None:
         flags = ["--data-dir", self.directory, "--listen", self.grpc, "--http", self.http]
-        flags += ["--peers" if self.role == "viewleader" else "--leaders", leaders]
-        self.process = subprocess.Popen([program, self.role, *flags], stdout=self.log, stderr=self.log)
+        flags += ["--leaders" if self.role == "storaged" else "--join" if joins else "--peers", leaders]
+        variables = os.environ | ({"DHT_HOLD_PROTOCOL_LEVEL": OLD_LEVEL} if holds else {})
+        self.process = subprocess.Popen([program, self.role, *flags], stdout=self.log, stderr=self.log, env=variables)
+
+    def files(self) -> dict[pathlib.Path, bytes]:
+        return {path: hashlib.sha256(path.read_bytes()).digest() for path in self.directory.rglob("*") if path.is_file()}
+
+    def await_refusal(self, words: str) -> None:
+        code = self.process.wait(timeout=READY_MAX_S)
+        line = pathlib.Path(self.log.name).read_text().splitlines()[-1]
+        if code == 0 or words not in line:
+            sys.exit(f"{self.name} ended with {code}, and does not say `{words}`: {line}")
+        print(f"{self.name} with the old version: {line}", flush=True)
 
     def stop(self) -> None:
         self.process.send_signal(signal.SIGTERM)
@@ -109,6 +123,7 @@ def main() -> int:
         viewleaders = [Server("viewleader", number, directory) for number in range(3)]
         nodes = [Server("storaged", number, directory) for number in range(3)]
         servers, leaders = viewleaders + nodes, ",".join(server.grpc for server in viewleaders)
+        newcomers = [Server("viewleader", 3, directory), Server("storaged", 3, directory)]
 
         def await_whole(program: pathlib.Path, what: str) -> None:
             command = [program, "status", "--leaders", leaders, "--output", "json"]
@@ -124,6 +139,29 @@ def main() -> int:
             log = "\n".join(f"{it.name}: {pathlib.Path(it.log.name).read_text()[-600:]}" for it in servers)
             sys.exit(f"{what}: the cluster is not whole after {READY_MAX_S} s\n{answer.stdout}{answer.stderr}\n{log}")
 
+        def await_level(level: str, held_by: int | None = None) -> None:
+            command = [new, "status", "--leaders", leaders, "--output", "json"]
+            begun = time.monotonic()
+            while time.monotonic() < begun + READY_MAX_S:
+                status = json.loads(subprocess.run(command, capture_output=True, text=True).stdout or "{}")
+                marked = [server for server in servers if (server.directory / "FORMAT").exists()]
+                if level == OLD_LEVEL and (marked or status.get("protocol_level") == NEW_LEVEL):
+                    sys.exit(f"the protocol level has risen too early: {status}")
+                if status.get("protocol_level") == level and held_by in (None, len(status["protocol_level_held_by"])):
+                    if level == OLD_LEVEL or marked == servers:
+                        return
+                time.sleep(0.1)
+            sys.exit(f"the protocol level is not {level}, held back by {held_by} servers: {status}")
+
+        def replace(order: list[Server], program: pathlib.Path, holder: Server | None = None) -> None:
+            version = "new" if program == new else "old"
+            for server in order:
+                await_level(OLD_LEVEL)
+                server.stop()
+                server.start(program, leaders, holds=server is holder)
+                await_whole(program, f"{server.name} with the {version} version")
+                print(f"{server.name} runs the {version} version", flush=True)
+
         try:
             for server in servers:
                 server.start(old, leaders)
@@ -131,12 +169,27 @@ def main() -> int:
             writers = [Writer(number, [node.http for node in nodes]) for number in range(WRITERS)]
             for writer in writers:
                 writer.start()
-            for program, version, order in ((new, "new", servers), (old, "old", servers[::-1])):
-                for server in order:
-                    server.stop()
-                    server.start(program, leaders)
-                    await_whole(program, f"{server.name} with the {version} version")
-                    print(f"{server.name} runs the {version} version", flush=True)
+            replace(servers, new, holder=viewleaders[0])
+            await_level(OLD_LEVEL, held_by=1)
+            print(f"{viewleaders[0].name} holds the protocol level at {OLD_LEVEL}", flush=True)
+            replace(nodes[::-1] + viewleaders[::-1], old)
+            replace(servers, new)
+            await_level(NEW_LEVEL, held_by=0)
+            print(f"the protocol level has risen to {NEW_LEVEL}", flush=True)
+            for server in servers:
+                server.stop()
+                before = server.files()
+                server.start(old, leaders)
+                server.await_refusal("a newer version has written it")
+                if server.files() != before:
+                    sys.exit(f"the old version has changed the directory of {server.name}")
+                server.start(new, leaders, holds=True)
+                await_whole(old, f"{server.name} with the new version again")
+            for server in newcomers:
+                server.start(old, leaders, joins=True)
+                server.await_refusal(f"the cluster has protocol level {NEW_LEVEL}")
+            await_level(NEW_LEVEL, held_by=0)
+            subprocess.run([old, "setr", "of-an-old-client", "1", "--leaders", leaders], check=True, capture_output=True)
             for writer in writers:
                 writer.stopping = True
             for writer in writers:
@@ -148,7 +201,7 @@ def main() -> int:
             print(f"{count} writes, all read back; the longest request took {longest:.1f} s")
             return 0
         finally:
-            for server in servers:
+            for server in servers + newcomers:
                 if server.process:
                     server.process.kill()
 

@@ -329,6 +329,7 @@ mod tests {
         let mut view = View::new(ClusterId(7), PartitionCount::new(4).unwrap(), 3);
         view.epoch = Epoch(epoch);
         view.fill_bytes_per_second = epoch;
+        view.level = if epoch < 9 { ProtocolLevel::V0_7 } else { ProtocolLevel::V0_8 };
         for id in nodes {
             let node = NodeInfo {
                 id: NodeId(*id),

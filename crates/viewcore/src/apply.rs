@@ -7,7 +7,7 @@ use crate::coordination;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::limits::REPLICATION_MAX;
-use types::{ClusterId, DirectoryKey, Epoch, NodeId, Operation, PartitionId, Term, View};
+use types::{ClusterId, DirectoryKey, Epoch, NodeId, Operation, PartitionId, ProtocolLevel, Term, View};
 
 impl ClusterState {
     /// Applies one command. The only possible failure is a [`Refusal`]. Applying is deterministic: every member
@@ -26,8 +26,14 @@ impl ClusterState {
         let view = self.view.clone().ok_or(Refusal::NotBootstrapped)?;
         match command {
             Command::Bootstrap(_) => Ok(Done::Bootstrapped(view.cluster)),
-            Command::Register(registration) => self.register(&view, registration, DirectoryKey::default()),
-            Command::RegisterWithKey(registration, key) => self.register(&view, registration, *key),
+            Command::Register(registration) => {
+                self.register(&view, registration, DirectoryKey::default(), ProtocolLevel::V0_7)
+            }
+            Command::RegisterWithKey(registration, key) => {
+                self.register(&view, registration, *key, ProtocolLevel::V0_7)
+            }
+            Command::RegisterAtLevel(registration, key, level) => self.register(&view, registration, *key, *level),
+            Command::RaiseLevel { planned_on, level } => self.raise_level(&view, *planned_on, *level),
             Command::Halt(why) => {
                 self.halted = Some(why.clone());
                 Err(Refusal::Halted(why.clone()))

@@ -1,6 +1,7 @@
 //! The commands in the group's log, and the result of applying one.
 //!
 //! The encoding names variants and fields by their position: append new ones at the end, never reorder or remove any.
+//! P83 (protocol level): propose a new command only at a level that has it, and never change what an existing one means.
 
 use crate::coordination;
 use crate::security_order::SecurityOrder;
@@ -9,7 +10,7 @@ use types::access::Users;
 use types::placement::GroupSize;
 use types::{
     BootNonce, ClusterId, DirectoryKey, Epoch, ErrorCode, Incarnation, NodeId, Operation, PartitionCount, PartitionId,
-    Term,
+    ProtocolLevel, Term,
 };
 
 /// One entry of the group's log.
@@ -58,6 +59,14 @@ pub enum Command {
     AddUsers(Users),
     /// P65 (groups): sets the group size. Members of version 0.5 can't read this command.
     SetGroupSize(GroupSize),
+    /// P83 (protocol level): all servers have announced this level.
+    RaiseLevel {
+        /// The epoch of the view whose nodes have announced it. If the view has changed since, the command is refused.
+        planned_on: Epoch,
+        level: ProtocolLevel,
+    },
+    /// [`Command::RegisterWithKey`] with the level that the node announces. The commands without a level announce 0.7.
+    RegisterAtLevel(Registration, DirectoryKey, ProtocolLevel),
 }
 
 /// The settings with which a cluster is created.
@@ -289,6 +298,12 @@ pub enum Refusal {
     /// An order about certificates or tokens can't be carried out.
     #[error("{0}")]
     Security(String),
+    /// P83 (protocol level): the server may not understand what the others send and store.
+    #[error(
+        "the cluster has protocol level {level}, but this server announces {announced}; \
+         start it with version {level} or later, and without --hold-protocol-level"
+    )]
+    LevelTooLow { level: ProtocolLevel, announced: ProtocolLevel },
 }
 
 impl Refusal {
@@ -306,6 +321,7 @@ impl Refusal {
             | Refusal::Operation(_)
             | Refusal::Forgotten(_)
             | Refusal::Security(_)
+            | Refusal::LevelTooLow { .. }
             | Refusal::StalePlan { .. }
             | Refusal::StaleTerm { .. } => ErrorCode::Refused,
         }

@@ -25,6 +25,7 @@
 //!
 //! [`plan`] decides what should change: the first partition map, failovers, moves of replicas. Only the leader plans.
 //! It proposes the result as a command, and applying that command only checks that the plan still fits the view.
+//! [`protocol_level`] decides when all servers may use what a newer version has added.
 //!
 //! [`partition_health`], [`rebalance_progress`], [`history`], [`traffic`] and [`tasks`] describe the state for operators, and
 //! [`verdict`](mod@verdict) puts it into one sentence.
@@ -54,6 +55,7 @@ mod operations;
 mod order_tickets;
 pub mod partition_health;
 pub mod plan;
+pub mod protocol_level;
 pub mod rebalance_progress;
 mod refounding;
 mod registration;

@@ -10,9 +10,10 @@
 use crate::cluster_state::EPOCHS_LOST_MAX;
 use crate::cluster_state::{ClusterState, NODES_MAX};
 use crate::command::{Command, Done, Outcome, Refusal, Registration};
+use crate::protocol_level::check_admits;
 use crate::view_change::begin_term;
 use types::view::{is_unknown_address, unknown_address};
-use types::{ClusterId, DirectoryKey, Duty, Epoch, NodeId, NodeInfo, Term, View};
+use types::{ClusterId, DirectoryKey, Duty, Epoch, NodeId, NodeInfo, ProtocolLevel, Term, View};
 
 /// The longest address or zone, in bytes.
 const NAME_BYTES_MAX: usize = 255;
@@ -29,6 +30,16 @@ impl Registration {
 }
 
 impl ClusterState {
+    /// The command that registers a node which announces `level`. P83 (protocol level): if the cluster's level rises before the
+    /// command is applied, the command may be refused for the level that it leaves out. Make a new one then.
+    pub fn registering(&self, registration: Registration, key: DirectoryKey, level: ProtocolLevel) -> Command {
+        if self.level() >= ProtocolLevel::V0_8 {
+            Command::RegisterAtLevel(registration, key, level)
+        } else {
+            Command::RegisterWithKey(registration, key)
+        }
+    }
+
     /// P39 (an address is no identity): the commands that make the view forget where the nodes are. Each repeats a node's last
     /// registration with an unknown address. The node's next registration brings the right address.
     pub fn forgetting_addresses(&self) -> Vec<Command> {
@@ -45,7 +56,7 @@ impl ClusterState {
                 highest_epoch: Epoch(0),
                 highest_promised: Term(0),
             };
-            Command::RegisterWithKey(registration, self.directory_keys.get(&info.id).copied().unwrap_or_default())
+            self.registering(registration, self.directory_keys.get(&info.id).copied().unwrap_or_default(), self.level())
         };
         // A removed node never runs again.
         self.nodes()
@@ -54,11 +65,18 @@ impl ClusterState {
             .collect()
     }
 
-    pub(crate) fn register(&mut self, view: &View, registration: &Registration, key: DirectoryKey) -> Outcome {
+    pub(crate) fn register(
+        &mut self,
+        view: &View,
+        registration: &Registration,
+        key: DirectoryKey,
+        level: ProtocolLevel,
+    ) -> Outcome {
         registration.check()?;
         if registration.cluster != ClusterId::NONE && registration.cluster != view.cluster {
             return Err(Refusal::WrongCluster { ours: view.cluster, theirs: registration.cluster });
         }
+        check_admits(view.level, level)?;
         let registered = match registration.node {
             Some(node) => {
                 let known = match view.nodes.get(&node) {

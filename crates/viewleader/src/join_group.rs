@@ -9,7 +9,7 @@ use futures::future::join_all;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tonic::Request;
-use types::{ClusterId, ErrorCode};
+use types::{ClusterId, ErrorCode, ProtocolLevel};
 use wire::convert::cluster_from_wire;
 use wire::foreign_servers::{self, Majority};
 use wire::timing::JOIN_ANSWER_MAX;
@@ -30,12 +30,21 @@ enum NotAdmitted {
     Permanent(Error),
 }
 
-/// Asks until the group has admitted the directory.
+/// Asks until the group has admitted the directory. `level` is the protocol level that this member announces.
 ///
 /// # Errors
 /// [`Error::JoinRefused`] with the leader's reason; [`Error::Daemon`] if the new identity can't be written.
-pub(crate) async fn admitted(candidate: Candidate, config: &Config, network: &dyn Network) -> Result<Identity, Error> {
-    let request = v1::JoinRequest { directory: candidate.directory_id(), address: config.advertise.clone() };
+pub(crate) async fn admitted(
+    candidate: Candidate,
+    level: ProtocolLevel,
+    config: &Config,
+    network: &dyn Network,
+) -> Result<Identity, Error> {
+    let request = v1::JoinRequest {
+        directory: candidate.directory_id(),
+        address: config.advertise.clone(),
+        protocol_level: level.0,
+    };
     for round in 0u32.. {
         // P39 (an address is no identity).
         let cluster = match foreign_servers::majority(others(config).map(|address| cluster_of(network, address))).await

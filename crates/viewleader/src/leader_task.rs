@@ -230,9 +230,11 @@ impl Task {
         let mut note = tokio::time::interval(NOTE_INTERVAL);
         note.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut changes = self.state.clone();
+        self.step(Event::ViewleaderLevels(self.group.member_levels()));
         loop {
             tokio::select! {
                 _ = tick.tick() => {
+                    self.step(Event::ViewleaderLevels(self.group.member_levels()));
                     self.step(Event::Tick);
                     self.publish_findings();
                     self.traffic.tick(self.history.now_ms());
@@ -346,6 +348,9 @@ impl Task {
                         cause = ?change.cause, dead = ?change.dead, alive = ?change.alive,
                         partitions = change.placements.len(), steps = change.steps.len(), "proposing a change of the view"
                     );
+                }
+                if let Command::RaiseLevel { level, .. } = &command {
+                    tracing::info!(%level, "all servers announce a higher protocol level; raising it");
                 }
                 let cause = if let Command::Change(change) = &command { Some(change.cause) } else { None };
                 tokio::spawn(async move {

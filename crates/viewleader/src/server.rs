@@ -125,6 +125,7 @@ async fn run_member(
     daemon::admin::begin_metrics()?;
     show_metrics();
     let directory = Arc::new(DataDirectory::open(&config.data_dir)?);
+    let hold_protocol_level = config.environment.hold_protocol_level;
     let identity = match identity::open(directory.clone(), &config)? {
         Opened::Member(identity) => {
             join_group::is_same_group(&identity, &config, &*network).await?;
@@ -132,7 +133,7 @@ async fn run_member(
         }
         Opened::Candidate(candidate) => tokio::select! {
             () = &mut shutdown => return Ok(()),
-            admitted = join_group::admitted(candidate, &config, &*network) => admitted?,
+            admitted = join_group::admitted(candidate, directory.level_to_announce(hold_protocol_level), &config, &*network) => admitted?,
         },
     };
     let http_port = http.as_ref().and_then(|listener| listener.local_addr().ok()).map(|address| address.port());
@@ -161,6 +162,7 @@ async fn run_member(
         log_files: config.environment.log_files.clone(),
         network: network.clone(),
         health: Health::default(),
+        hold_protocol_level,
     })
     .await?;
     let watched = Watched {

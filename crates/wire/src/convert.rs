@@ -5,7 +5,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use types::{
     ClusterId, Configuration, Duty, EndedGrants, Entry, EntryId, Epoch, ErrorCode, FencingToken, Incarnation, NodeId,
-    NodeInfo, PartitionCount, PartitionId, Seq, StartedBy, Term, View, ViewDelta,
+    NodeInfo, PartitionCount, PartitionId, ProtocolLevel, Seq, StartedBy, Term, View, ViewDelta,
 };
 
 /// A message that breaks the protocol. The text explains the mistake.
@@ -217,6 +217,7 @@ impl From<&View> for v1::View {
             nodes: v.nodes.values().map(Into::into).collect(),
             configurations: v.configurations.iter().map(|c| c.as_ref().into()).collect(),
             fill_bytes_per_second: v.fill_bytes_per_second,
+            protocol_level: v.level.0,
         }
     }
 }
@@ -230,6 +231,7 @@ impl TryFrom<v1::View> for View {
         let mut view = View::new(cluster_from_wire(&v.cluster)?, partition_count, replication);
         view.epoch = Epoch(v.epoch);
         view.fill_bytes_per_second = v.fill_bytes_per_second;
+        view.level = ProtocolLevel(v.protocol_level);
         for node in v.nodes {
             let node = NodeInfo::try_from(node)?;
             view.nodes.insert(node.id, node);
@@ -259,6 +261,7 @@ impl From<&ViewDelta> for v1::ViewDelta {
                 .collect(),
             replication: u32::from(d.replication),
             fill_bytes_per_second: d.fill_bytes_per_second,
+            protocol_level: d.level.0,
         }
     }
 }
@@ -283,7 +286,7 @@ impl TryFrom<v1::ViewDelta> for ViewDelta {
                 .collect::<Result<_, Malformed>>()?,
             replication: u8::try_from(d.replication).map_err(|_| malformed("the replication factor is above 255"))?,
             fill_bytes_per_second: d.fill_bytes_per_second,
-            level: types::ProtocolLevel::V0_7,
+            level: ProtocolLevel(d.protocol_level),
         })
     }
 }

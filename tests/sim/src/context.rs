@@ -50,6 +50,9 @@ pub struct Counts {
     pub compacted: u64,
     /// Keys that expired.
     pub expired: u64,
+    /// How often the protocol level rose before the first partition map, and after it.
+    pub early_rises: u64,
+    pub late_rises: u64,
 }
 
 impl Counts {
@@ -76,6 +79,8 @@ impl Counts {
             fed: self.fed + other.fed,
             compacted: self.compacted + other.compacted,
             expired: self.expired + other.expired,
+            early_rises: self.early_rises + other.early_rises,
+            late_rises: self.late_rises + other.late_rises,
         }
     }
 }

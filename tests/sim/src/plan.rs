@@ -191,6 +191,11 @@ impl Plan {
         PartitionCount::new(self.partitions).expect("a plan's partitions are a power of two").with_hash_tags()
     }
 
+    /// P83 (protocol level): until when a viewleader holds the level back. In one run of three, the level rises amid the faults.
+    pub(crate) fn level_held_until(&self) -> Micros {
+        if (self.busy / MS).is_multiple_of(3) { self.busy / 3 } else { 0 }
+    }
+
     /// Draws a plan, for this scenario or for a random one.
     pub(crate) fn draw(random: &mut Random, scenario: Option<Scenario>) -> Plan {
         let drawn = [

@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use types::health::Program;
 use types::rebalance::Move;
-use types::{ClusterId, NodeId, View};
+use types::{ClusterId, DirectoryKey, Incarnation, NodeId, ProtocolLevel, View};
 use viewcore::leader::{Effect, Event, Leader, LeaderSettings};
 use viewcore::notes::{Moment, Notes};
 use viewcore::tasks::{Programs, Roster};
 use viewcore::verdict::Survey;
-use viewcore::{Bootstrap, Cause, ClusterState, Command, Done, Step};
+use viewcore::{Bootstrap, Cause, ClusterState, Command, Done, Refusal, Step};
 
 const TICK_EVERY: Micros = 50 * MS;
 /// P62 (lasting knowledge): how often the leader takes notes, and how many of the last ones the next leader may have missed.
@@ -108,6 +108,11 @@ impl Viewleaders {
         self.notes = [notes].into();
     }
 
+    fn announce_level(&mut self, ctx: &mut Context) {
+        let level = if ctx.now < ctx.plan.level_held_until() { ProtocolLevel::V0_7 } else { ProtocolLevel::NEWEST };
+        self.step(ctx, Event::ViewleaderLevels([(1, Some(level))].into()));
+    }
+
     fn take_notes(&mut self, ctx: &Context) {
         let (Some(leader), written) = (&self.leader, self.moment(ctx)) else { return };
         let (nodes, fronts) = (leader.notes(&self.state), self.programs.notes(written.steady_ms));
@@ -146,7 +151,8 @@ impl Viewleaders {
         }
         match what {
             ToViewleaders::Register { node, start, registration } => {
-                self.propose(ctx, Command::Register(registration), Proposer::Registering { node, start });
+                let command = self.state.registering(registration, DirectoryKey::default(), ProtocolLevel::NEWEST);
+                self.propose(ctx, command, Proposer::Registering { node, start });
             }
             ToViewleaders::Heartbeat { node, start, id, heartbeat } => {
                 if self.sessions.get(&id) != Some(&(node, start)) {
@@ -184,9 +190,11 @@ impl Viewleaders {
         match what {
             ViewleaderEvent::NewLeader => {
                 self.elect(ctx);
+                self.announce_level(ctx);
                 ctx.after(0, WorldEvent::Viewleaders(ViewleaderEvent::Tick { leadership: self.leadership }));
             }
             ViewleaderEvent::Tick { leadership } if leadership == self.leadership => {
+                self.announce_level(ctx);
                 self.step(ctx, Event::Tick);
                 if (ctx.now / TICK_EVERY).is_multiple_of(NOTE_EVERY_TICKS) {
                     self.take_notes(ctx);
@@ -231,6 +239,9 @@ impl Viewleaders {
         if let (Command::Change(change), Ok(_)) = (command, &outcome) {
             ctx.counts.moved += change.steps.iter().filter(|(_, step)| matches!(step, Step::Members(_))).count() as u64;
         }
+        if let (Command::RaiseLevel { .. }, Ok(_), Some(view)) = (command, &outcome, self.state.view()) {
+            *(if view.has_map() { &mut ctx.counts.late_rises } else { &mut ctx.counts.early_rises }) += 1;
+        }
         let at = ctx.now;
         ctx.trace.note(at, &[1, self.state.epoch().0], || format!("viewleaders: {command:?} -> {outcome:?}"));
         if let Some(alarm) = self.state.halted() {
@@ -257,6 +268,8 @@ impl Viewleaders {
                     // A late copy of an earlier registration must not replace a newer session.
                     if start >= open {
                         self.sessions.insert(id, (node, start));
+                        let (incarnation, level) = (Incarnation(start), ProtocolLevel::NEWEST);
+                        self.step(ctx, Event::NodeLevel { node: id, incarnation, level });
                     }
                     ctx.tell(node, start, FromViewleaders::Accepted { id, accepted_at, view });
                     self.step(
@@ -265,7 +278,8 @@ impl Viewleaders {
                     );
                 }
             }
-            // The node repeats its registration if it was refused for a temporary reason.
+            // The node repeats its registration if it was refused for a temporary reason, or if the level has just risen.
+            (Proposer::Registering { .. }, Err(Refusal::LevelTooLow { .. })) => {}
             (Proposer::Registering { node, start }, Err(refusal)) if !refusal.code().is_retryable() => {
                 ctx.tell(node, start, FromViewleaders::Refused(refusal));
             }

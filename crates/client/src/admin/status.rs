@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use types::health::{Program, Task};
 use types::placement::MayFail;
-use types::{ClusterId, Epoch, NodeId, NodeInfo, PartitionId, Term};
+use types::{ClusterId, Epoch, NodeId, NodeInfo, PartitionId, ProtocolLevel, Term};
 use wire::v1;
 
 /// The state of a cluster.
@@ -142,6 +142,10 @@ pub struct StatusDetails {
     pub groups: BTreeMap<NodeId, u32>,
     /// The round trips between storage nodes that share a partition, without queues. Of many, only the shortest and the longest.
     pub round_trips: BTreeMap<(NodeId, NodeId), Duration>,
+    /// What all servers understand.
+    pub protocol_level: Option<ProtocolLevel>,
+    /// The servers that keep the protocol level from rising, each with the reason.
+    pub protocol_level_held_by: Vec<String>,
 }
 
 impl StatusDetails {
@@ -151,6 +155,8 @@ impl StatusDetails {
             verified_at: nodes().map(|(id, node)| (id, node.verified_at_ms)).filter(|(_, at_ms)| *at_ms != 0).collect(),
             sick: nodes().map(|(id, node)| (id, node.sickness.clone())).filter(|(_, why)| !why.is_empty()).collect(),
             notices: reply.notices.clone(),
+            protocol_level: Some(ProtocolLevel(reply.protocol_level)),
+            protocol_level_held_by: reply.protocol_level_held_by.clone(),
             round_trips: reply
                 .round_trips
                 .iter()

@@ -11,8 +11,8 @@
 //! (content)
 //! ```
 //!
-//! The file `FORMAT` contains a number. Without it, the directory has format 1. A version that is about to write something that
-//! earlier ones would misread must raise the number first. They then refuse the directory, instead of calling it damaged.
+//! The file `FORMAT` contains a number. Without it, the directory has format 1. P83 (protocol level): a server raises the number
+//! before it stores anything of a higher level. Earlier versions then refuse the directory, instead of calling it damaged.
 
 use crate::Error;
 use rustix::fs::{FlockOperation, Mode, flock};
@@ -21,10 +21,12 @@ use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use types::ProtocolLevel;
 
 const LOCK_FILE: &str = "LOCK";
 const FORMAT_FILE: &str = "FORMAT";
-const FORMAT: u32 = 1;
+const FORMAT: u32 = ProtocolLevel::NEWEST.format();
 const HEADER: &str = "ringleader 1 crc32c ";
 const HEADER_BYTES: usize = HEADER.len() + 8 + 1;
 
@@ -33,6 +35,8 @@ const HEADER_BYTES: usize = HEADER.len() + 8 + 1;
 pub struct DataDirectory {
     path: PathBuf,
     lock: Option<File>,
+    /// The level of the format on disk.
+    level: Mutex<ProtocolLevel>,
 }
 
 impl DataDirectory {
@@ -62,7 +66,9 @@ impl DataDirectory {
         // The last process may have been killed between a rename and its sync, and this one will rely on what it reads.
         sync_directory(&path)?;
         sync_own_name(&path)?;
-        Ok(DataDirectory { path, lock: Some(lock) })
+        // The process that had the lock before may have raised the format after the first check.
+        let level = Mutex::new(check_format(&path)?);
+        Ok(DataDirectory { path, lock: Some(lock), level })
     }
 
     /// Opens the directory of a server that is not running, and keeps servers out. Changes nothing, so the disk may be
@@ -72,14 +78,41 @@ impl DataDirectory {
     /// As [`DataDirectory::open`].
     pub fn open_to_read(path: impl Into<PathBuf>) -> Result<DataDirectory, Error> {
         let path = path.into();
-        check_format(&path)?;
+        let level = Mutex::new(check_format(&path)?);
         let mut lock = match File::open(path.join(LOCK_FILE)) {
             Ok(lock) => lock,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DataDirectory { path, lock: None }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok(DataDirectory { path, lock: None, level });
+            }
             Err(source) => return Err(Error::Io { action: "open", path: path.join(LOCK_FILE), source }),
         };
         take_lock(&path, &mut lock, FlockOperation::NonBlockingLockShared)?;
-        Ok(DataDirectory { path, lock: Some(lock) })
+        Ok(DataDirectory { path, lock: Some(lock), level })
+    }
+
+    /// The highest protocol level that the directory was marked with.
+    pub fn level(&self) -> ProtocolLevel {
+        *self.level.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The level that the server of this directory announces. A `hold` has no effect once the directory has a higher level.
+    pub fn level_to_announce(&self, hold: Option<ProtocolLevel>) -> ProtocolLevel {
+        hold.unwrap_or(ProtocolLevel::NEWEST).max(self.level())
+    }
+
+    /// Marks the directory, so that versions without this level refuse it. The mark is on disk when this returns. If the directory
+    /// has the level already, or a higher one, the disk is not touched.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn raise_level(&self, level: ProtocolLevel) -> Result<(), Error> {
+        let mut marked = self.level.lock().unwrap_or_else(PoisonError::into_inner);
+        if level > *marked {
+            write_atomically(&self.path.join(FORMAT_FILE), format!("{}\n", level.format()).as_bytes())?;
+            *marked = level;
+            tracing::info!(%level, "the data directory has a new protocol level; earlier versions refuse it from now on");
+        }
+        Ok(())
     }
 
     /// Whether nothing was stored in it yet.
@@ -138,15 +171,15 @@ fn take_lock(directory: &Path, lock: &mut File, operation: FlockOperation) -> Re
     }
 }
 
-/// Refuses a directory that a newer version has written.
-pub(crate) fn check_format(directory: &Path) -> Result<(), Error> {
+/// Refuses a directory that a newer version has written. Returns the level of its format.
+pub(crate) fn check_format(directory: &Path) -> Result<ProtocolLevel, Error> {
     let path = directory.join(FORMAT_FILE);
     if !path.exists() {
-        return Ok(());
+        return Ok(ProtocolLevel::V0_7);
     }
     let text = std::fs::read(&path).map_err(|source| Error::Io { action: "read", path: path.clone(), source })?;
     match String::from_utf8_lossy(&text).trim().parse() {
-        Ok(..=FORMAT) => Ok(()),
+        Ok(format @ ..=FORMAT) => Ok(ProtocolLevel::of_format(format)),
         Ok(found) => Err(Error::NewerFormat { path: directory.to_owned(), found, known: FORMAT }),
         Err(_) => Err(Error::Corrupt { path, reason: "it contains no number" }),
     }
@@ -262,6 +295,24 @@ mod tests {
         let _copy_in_a_child = held.lock.as_ref().unwrap().try_clone().unwrap();
         drop(held);
         DataDirectory::open(&path).unwrap();
+    }
+
+    /// Guards against closing the way back too early, and against a hold that locks a server out after the level has risen.
+    #[test]
+    fn the_format_follows_the_protocol_level_and_never_falls() {
+        let root = tempfile::tempdir().unwrap();
+        let (format, hold) = (root.path().join(FORMAT_FILE), Some(ProtocolLevel::V0_7));
+        let directory = DataDirectory::open(root.path()).unwrap();
+        directory.raise_level(ProtocolLevel::V0_7).unwrap();
+        assert!(!format.exists());
+        assert_eq!(directory.level_to_announce(None), ProtocolLevel::NEWEST);
+        assert_eq!(directory.level_to_announce(hold), ProtocolLevel::V0_7);
+        directory.raise_level(ProtocolLevel::V0_8).unwrap();
+        drop(directory);
+        let directory = DataDirectory::open(root.path()).unwrap();
+        directory.raise_level(ProtocolLevel::V0_7).unwrap();
+        assert_eq!(std::fs::read_to_string(format).unwrap(), "2\n");
+        assert_eq!(directory.level_to_announce(hold), ProtocolLevel::V0_8);
     }
 
     /// Guards against damaged files that are read as valid or reported as missing.

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tls::Credentials;
+use types::ProtocolLevel;
 use wal::{Files, RealFiles};
 use wire::Connector;
 use wire::connector::Dial;
@@ -32,6 +33,8 @@ pub struct Environment {
     pub network: Option<Arc<dyn Dial>>,
     /// How many connections of clients this server passes on to other servers.
     pub client_tunnels: u16,
+    /// `--hold-protocol-level`.
+    pub hold_protocol_level: Option<ProtocolLevel>,
     /// Where this host's certificate is.
     pub host_identity: HostIdentity,
     /// The server's certificate, and whom it trusts. Empty in a cluster without encryption.
@@ -79,6 +82,7 @@ impl Default for Environment {
             local_address: None,
             network: None,
             client_tunnels: CLIENT_TUNNELS_DEFAULT,
+            hold_protocol_level: None,
             host_identity: HostIdentity::default(),
             credentials: Credentials::default(),
             flags: Vec::new(),

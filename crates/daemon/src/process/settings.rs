@@ -17,6 +17,7 @@ use clap::{ArgAction, Command, CommandFactory, Parser};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use types::ProtocolLevel;
 
 const FILE_BYTES_MAX: usize = 1 << 20;
 /// No file with a token is longer.
@@ -50,6 +51,9 @@ pub struct CommonFlags {
     /// How many connections this server passes on for clients that can't reach another server. 0 turns that off.
     #[arg(long, value_name = "N", default_value_t = CLIENT_TUNNELS_DEFAULT)]
     pub client_tunnels: u16,
+    /// Keep the cluster's protocol level from rising above this one, such as 0.7, so that an upgrade can still be undone.
+    #[arg(long, value_name = "LEVEL")]
+    pub hold_protocol_level: Option<ProtocolLevel>,
     /// Exit when standard input closes. A parent process that holds a pipe to it can thus not leave this process
     /// behind.
     #[arg(long, hide = true)]
@@ -60,7 +64,8 @@ impl CommonFlags {
     /// The environment with what these flags say about it.
     pub fn applied_to(&self, environment: Environment) -> Environment {
         let host_identity = HostIdentity { directory: self.identity_dir.clone(), token_file: self.token_file.clone() };
-        Environment { host_identity, client_tunnels: self.client_tunnels, ..environment }
+        let CommonFlags { client_tunnels, hold_protocol_level, .. } = *self;
+        Environment { host_identity, client_tunnels, hold_protocol_level, ..environment }
     }
 
     /// Starts logging according to the flags.

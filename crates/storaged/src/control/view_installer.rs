@@ -9,9 +9,11 @@ use crate::basics::failure::NodeFailure;
 use crate::basics::identity::AcceptedIdentity;
 use crate::control::ViewleaderEvent;
 use crate::messaging::shard_inbox::{ShardInput, Shards};
+use crate::store::disk;
 use crate::store::disk::shared_log::{self, SharedLog};
 use crate::store::engine_threads::snapshot_reader::SnapshotReader;
 use crate::store::log_trimmer::RewriteView;
+use daemon::DataDirectory;
 use futures::future::{BoxFuture, Fuse, FusedFuture, FutureExt};
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -19,6 +21,7 @@ use types::{Epoch, LeaseId, View};
 use wal::SegmentNumber;
 
 pub(crate) struct ViewInstaller {
+    pub(crate) directory: Arc<DataDirectory>,
     pub(crate) identity: AcceptedIdentity,
     pub(crate) log: Arc<dyn SharedLog>,
     pub(crate) shards: Shards,
@@ -28,7 +31,7 @@ pub(crate) struct ViewInstaller {
     pub(crate) durable: watch::Sender<Arc<View>>,
 }
 
-/// A write in progress. It yields the view, its segment, and the log trimmer's request if there is one. `None`: the log has failed.
+/// A write in progress. It yields the view, its segment, and the log trimmer's request if there is one. `None`: a write has failed.
 type Writing = BoxFuture<'static, Option<(Arc<View>, SegmentNumber, Option<RewriteView>)>>;
 
 impl ViewInstaller {
@@ -72,7 +75,7 @@ impl ViewInstaller {
                         // The log trimmer ends only when the node ends.
                         let _ended = rewrite.send(segment);
                     }
-                    // The log failed, which ends the node.
+                    // A write failed, which ends the node.
                     None => return std::future::pending().await,
                 },
             }
@@ -81,9 +84,10 @@ impl ViewInstaller {
 
     /// Writes what has changed since the view on disk. For a `rewrite`, writes the whole view, so that the old segment can be deleted.
     fn write(&self, view: Arc<View>, rewrite: Option<RewriteView>) -> Writing {
-        let log = self.log.clone();
+        let (log, directory, failure) = (self.log.clone(), self.directory.clone(), self.failure.clone());
         let before = rewrite.is_none().then(|| self.durable.borrow().clone());
         async move {
+            disk::raise_level(&directory, &view).await.map_err(|error| failure.report(error)).ok()?;
             let segment = shared_log::write_view(log.as_ref(), before.as_deref(), &view).await?;
             Some((view, segment, rewrite))
         }

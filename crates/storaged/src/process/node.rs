@@ -174,6 +174,7 @@ async fn live(
         preferred_primary: config.preferred_primary,
         highest_promised: disk.replayed.highest_promised(),
         has_crashed: disk.replayed.has_crashed,
+        protocol_level: directory.level_to_announce(config.environment.hold_protocol_level),
     };
     tracing::info!(
         address = description.address,

@@ -79,7 +79,7 @@ impl NodeRuntime {
         failure: Arc<NodeFailure>,
         events: mpsc::Receiver<ViewleaderEvent>,
     ) -> Result<NodeRuntime, Error> {
-        let JoinedDisk { identity, history, marks, view, partitions, log, engine } = joined;
+        let JoinedDisk { directory, identity, history, marks, view, partitions, log, engine } = joined;
         let progress = StoreProgress::new(health.clone());
         let (applier, applier_thread) = Applier::spawn(engine.clone(), failure.clone(), progress.clone())?;
         let (snapshot_reader, snapshot_thread) = SnapshotReader::spawn(engine.clone(), failure.clone())?;
@@ -212,6 +212,7 @@ impl NodeRuntime {
         };
         let forwarding = forwarding::follow_view(streams, durable_view.subscribe());
         let installer = ViewInstaller {
+            directory,
             identity,
             log: log.clone(),
             shards: shards.clone(),

@@ -2,8 +2,8 @@
 
 use crate::command::Command;
 use crate::heartbeats::Heartbeat;
-use std::collections::BTreeSet;
-use types::{Epoch, NodeId, PartitionId, Term};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{Epoch, Incarnation, NodeId, PartitionId, ProtocolLevel, Term};
 
 /// Something that a leader reacts to.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,6 +15,11 @@ pub enum Event {
     Settled,
     /// The replicated state has changed.
     Changed,
+    /// P83 (protocol level): all members of the group by their IDs, each with its level if it is heard now. Must be sent first, and
+    /// before each tick.
+    ViewleaderLevels(BTreeMap<u64, Option<ProtocolLevel>>),
+    /// P83 (protocol level): the level that a node's process has announced. Must be sent before [`Event::Registered`].
+    NodeLevel { node: NodeId, incarnation: Incarnation, level: ProtocolLevel },
     /// A node registered, and its session with this leader is open.
     Registered {
         node: NodeId,

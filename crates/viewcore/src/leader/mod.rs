@@ -22,6 +22,7 @@ use crate::lost_changes::LostChanges;
 use crate::notes::{Moment, NodeNotes, Notes};
 use crate::plan::layout::Groups;
 use crate::plan::{self, MoveQueue, PartitionIndex};
+use crate::protocol_level::{Announcement, Announcements};
 use crate::sickness::{Sickness, Sicknesses};
 use crate::waits::Waits;
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,6 +107,7 @@ pub struct Leader {
     partitions: PartitionIndex,
     move_queue: MoveQueue,
     lost_changes: LostChanges,
+    announcements: Announcements,
     /// The new processes that wait to register, each with the time of its first attempt.
     new_starts: BTreeMap<NodeId, (BootNonce, u64)>,
 }
@@ -135,6 +137,7 @@ impl Leader {
             partitions: PartitionIndex::default(),
             move_queue: MoveQueue::default(),
             lost_changes: LostChanges::default(),
+            announcements: Announcements::default(),
             new_starts: BTreeMap::new(),
             unrest_ms: now_ms,
             stepped_ms: now_ms,
@@ -190,6 +193,11 @@ impl Leader {
         &self.distances
     }
 
+    /// P83 (protocol level): the servers that keep the level from rising.
+    pub fn holding_level_back(&self, state: &ClusterState) -> Vec<Announcement> {
+        state.view().map(|view| self.announcements.holding_back(view, &self.sessions)).unwrap_or_default()
+    }
+
     /// The time since a node was last heard.
     pub fn silent_for_ms(&self, node: NodeId, now_ms: u64) -> Option<u64> {
         self.detector.silent_for_ms(node, now_ms)
@@ -235,6 +243,16 @@ impl Leader {
             Event::Tick => self.tick(now_ms, state, &mut effects),
             Event::Settled => self.proposing = false,
             Event::Changed => {}
+            Event::ViewleaderLevels(members) => {
+                self.announcements.hear_viewleaders(members);
+                return effects;
+            }
+            Event::NodeLevel { node, incarnation, level } => {
+                if let Some(view) = state.view() {
+                    self.announcements.hear_node(view, node, incarnation, level);
+                }
+                return effects;
+            }
             Event::Registered { node, restarted } => {
                 self.detector.registered(node, now_ms);
                 self.sessions.insert(node);
@@ -373,6 +391,8 @@ impl Leader {
         }
         let command = if state.view().is_none() {
             Some(Command::Bootstrap(self.settings.bootstrap.clone()))
+        } else if let Some(raise) = self.announcements.raise(state, &self.sessions) {
+            Some(raise)
         } else {
             let change = self.next_change(now_ms, state);
             change.inspect(|change| self.waits.proposed(change, state, &self.heartbeats)).map(Command::Change)

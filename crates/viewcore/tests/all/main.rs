@@ -12,6 +12,7 @@ mod notes;
 mod operations;
 mod placement;
 mod primaries;
+mod protocol_level;
 mod random_commands;
 mod rearranging;
 mod rebalance_progress;

@@ -2,6 +2,7 @@
 
 use super::group_types::Proposal;
 use super::leadership::{self, Leadership, NewerLeader, NotLeading, while_leading};
+use super::levels::Levels;
 use super::lock_table::LockTable;
 use super::log_store::LogStore;
 use super::member_list::MemberList;
@@ -26,9 +27,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use types::ClusterId;
 use types::access::Users;
 use types::limits::MESSAGE_BYTES_MAX;
+use types::{ClusterId, ProtocolLevel};
 use viewcore::{ClusterState, Command, Outcome};
 use wire::MemberRole;
 
@@ -46,6 +47,7 @@ pub(crate) struct GroupOptions {
     pub(crate) log_files: Arc<dyn wal::Files>,
     pub(crate) network: Arc<dyn Network>,
     pub(crate) health: Health,
+    pub(crate) hold_protocol_level: Option<ProtocolLevel>,
 }
 
 /// Why this member did not carry out a proposal or a read.
@@ -108,17 +110,19 @@ pub(crate) struct Group {
 impl Group {
     /// Opens the log and the last snapshot, and starts openraft.
     pub(super) async fn open(options: GroupOptions) -> Result<Group, Error> {
-        let GroupOptions { directory, identity, name, log_files, network, health } = options;
+        let GroupOptions { directory, identity, name, log_files, network, health, hold_protocol_level } = options;
         let (failed, log_failure) = watch::channel(None);
         let on_failure = move |error: wal::WalError| drop(failed.send_replace(Some(error.to_string())));
         let (log, state_machine) =
-            storage::open(directory, &identity, log_files, network.log_has_thread(), on_failure).await?;
+            storage::open(directory.clone(), &identity, log_files, network.log_has_thread(), on_failure).await?;
         let (state, users) = (state_machine.watch(), state_machine.watch_users());
         let lock_table = state_machine.lock_table();
         let member_list = state_machine.watch_members();
         let snapshot_interval = network.snapshot_interval();
         let channels = MemberChannels::new(network);
-        let peer_clients = PeerClients { identity: identity.clone(), channels, removed_by: watch::Sender::new(None) };
+        let levels = Levels::new(directory, hold_protocol_level, state.clone());
+        let peer_clients =
+            PeerClients { identity: identity.clone(), channels, levels, removed_by: watch::Sender::new(None) };
         let config = config(snapshot_interval).validate().map_err(|error| Error::Raft(error.to_string()))?;
         let raft = Raft::new(identity.member(), Arc::new(config), peer_clients.clone(), log.clone(), state_machine)
             .await
@@ -206,6 +210,7 @@ impl Group {
             snapshot: self.snapshot.clone(),
             health: self.health.clone(),
             newer_leader: self.newer_leader.clone(),
+            levels: self.peer_clients.levels.clone(),
         }
     }
 
@@ -247,6 +252,13 @@ impl Group {
     pub(crate) fn addresses(&self) -> BTreeMap<MemberId, String> {
         let known = leadership::addresses(&self.raft.metrics().borrow_watched().membership_config, &self.identity);
         if known.is_empty() { self.identity.members() } else { known }
+    }
+
+    /// P83 (protocol level): all members, learners included, each with its level if it is heard now. Only the leader hears them all.
+    pub(crate) fn member_levels(&self) -> BTreeMap<MemberId, Option<ProtocolLevel>> {
+        let levels = &self.peer_clients.levels;
+        let level = |member| if member == self.identity.member() { Some(levels.own()) } else { levels.heard(member) };
+        self.addresses().into_keys().map(|member| (member, level(member))).collect()
     }
 
     /// The members after the last applied change.

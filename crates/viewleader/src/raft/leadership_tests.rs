@@ -39,6 +39,7 @@ async fn only_member(path: &Path, health: Health) -> Group {
         log_files: Arc::new(SimulatedDisk::new()),
         network: Arc::new(NoNetwork),
         health,
+        hold_protocol_level: None,
     };
     let group = Group::open(options).await.unwrap();
     tokio::spawn(heartbeats::send_heartbeats(group.clone()));

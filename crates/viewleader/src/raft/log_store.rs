@@ -15,6 +15,8 @@ use super::group_types::{Entry, GroupTypes, LogId, Vote};
 use super::snapshot_store::DurableSnapshot;
 use crate::Error;
 use bytes::Bytes;
+use daemon::DataDirectory;
+use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -24,6 +26,7 @@ use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
+use viewcore::Command;
 use wal::{Files, Records, SegmentNumber, Wal, WalError, Writer};
 
 /// The log is small, so its segments are small too.
@@ -144,6 +147,8 @@ pub(super) struct LogStore {
     state: Arc<Mutex<State>>,
     writer: Writer,
     snapshot: DurableSnapshot,
+    /// The data directory that gets the protocol level of the entries.
+    marked: Option<Arc<DataDirectory>>,
 }
 
 impl LogStore {
@@ -168,7 +173,22 @@ impl LogStore {
         state.settle_early_purge(wal.first_segment());
         state.check().map_err(|what| Error::LogIncomplete { path: directory.to_owned(), what })?;
         let writer = if has_thread { Writer::spawn(wal, on_failure)? } else { Writer::inline(wal, on_failure) };
-        Ok(LogStore { state: Arc::new(Mutex::new(state)), writer, snapshot })
+        Ok(LogStore { state: Arc::new(Mutex::new(state)), writer, snapshot, marked: None })
+    }
+
+    /// P83 (protocol level): lets the log mark `directory` before it writes an entry that raises the level. Earlier versions can't
+    /// read that entry, whether it is committed or not.
+    pub(super) fn marking(self, directory: Arc<DataDirectory>) -> LogStore {
+        LogStore { marked: Some(directory), ..self }
+    }
+
+    fn mark_for(&self, entry: &Entry) -> io::Result<()> {
+        if let (Some(directory), EntryPayload::Normal(proposal)) = (&self.marked, &entry.payload)
+            && let Command::RaiseLevel { level, .. } = &*proposal.0
+        {
+            directory.raise_level(*level).map_err(io::Error::other)?;
+        }
+        Ok(())
     }
 
     /// Finishes the installation of a snapshot that a crash has interrupted: deletes a log that does not lead up to the
@@ -326,6 +346,8 @@ impl RaftLogStorage<GroupTypes> for LogStore {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
+        let entries = Vec::from_iter(entries);
+        entries.iter().try_for_each(|entry| self.mark_for(entry))?;
         let mut records = Records::new();
         let mut highest = 0;
         {

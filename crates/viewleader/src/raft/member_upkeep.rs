@@ -44,7 +44,7 @@ async fn promote_one(group: &Group) -> Result<(), NotChanged> {
         for command in commands {
             match group.propose(command).await.map_err(|_| NotChanged::NotLeader)? {
                 // The storage nodes' old addresses must be forgotten before the members' new ones are recorded.
-                Err(Refusal::Halted(_)) => return Ok(()),
+                Err(Refusal::Halted(_) | Refusal::LevelTooLow { .. }) => return Ok(()),
                 outcome => tracing::debug!(?outcome, "forgot the address of a storage node"),
             }
         }

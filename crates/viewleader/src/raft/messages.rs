@@ -9,7 +9,7 @@ use crate::identity::{DirectoryId, MemberId};
 use openraft::raft::{AppendError, AppendResult, VoteRequest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use types::ClusterId;
+use types::{ClusterId, ProtocolLevel};
 use wire::convert::cluster_to_wire;
 use wire::v1::RaftBody;
 
@@ -30,9 +30,9 @@ impl<T> Envelope<T> {
 }
 
 impl<T: Serialize> Envelope<T> {
-    pub(super) fn to_wire(&self, cluster: ClusterId) -> Result<RaftBody, CodecError> {
+    pub(super) fn to_wire(&self, cluster: ClusterId, level: ProtocolLevel) -> Result<RaftBody, CodecError> {
         let cluster = if cluster == ClusterId::NONE { bytes::Bytes::new() } else { cluster_to_wire(cluster) };
-        Ok(RaftBody { cluster, body: codec::encode(self)?.into() })
+        Ok(RaftBody { cluster, body: codec::encode(self)?.into(), protocol_level: level.0 })
     }
 }
 

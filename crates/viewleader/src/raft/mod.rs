@@ -6,6 +6,7 @@
 //! - [`storage`]: how the log and the snapshot fit together after a crash.
 //! - [`peer_client`], [`peer_service`] and [`messages`]: what members send to each other.
 //! - [`message_checks`] and [`snapshot_assembly`]: what a member checks before openraft acts on a message.
+//! - [`levels`]: the protocol levels that members announce to each other.
 //! - [`bootstrap`]: how a new group begins.
 //! - [`heartbeats`], [`elections`] and [`pre_vote`]: the leader's heartbeats, and when a member starts an election.
 //! - [`leadership`]: who leads, even if the disk of this member hangs, and how calls end with a leadership.
@@ -28,6 +29,7 @@ mod last_member;
 mod leadership;
 #[cfg(test)]
 mod leadership_tests;
+mod levels;
 mod lock_table;
 mod log_store;
 mod member_list;

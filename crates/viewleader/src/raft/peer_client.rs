@@ -1,6 +1,7 @@
 //! Sends messages to the other members.
 
 use super::group_types::{GroupTypes, LogId, Snapshot, Vote};
+use super::levels::Levels;
 use super::member_list::MemberNode;
 use super::messages::{
     ANY_MEMBER, Answer, AppendReply, Candidacy, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply,
@@ -18,8 +19,8 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::sync::watch;
 use tonic::Code;
-use types::ClusterId;
 use types::limits::MESSAGE_BYTES_MAX;
+use types::{ClusterId, ProtocolLevel};
 use wire::connection::status_text;
 use wire::convert::cluster_from_wire;
 use wire::foreign_servers;
@@ -39,6 +40,7 @@ pub(super) struct PeerClients {
     /// openraft asks for a new client for each vote, and a vote can't wait for a TLS handshake. So all clients for one member
     /// share one connection.
     pub(super) channels: MemberChannels,
+    pub(super) levels: Levels,
     /// The address of a member that says that this one was removed from the group.
     pub(super) removed_by: watch::Sender<Option<String>>,
 }
@@ -103,19 +105,34 @@ impl PeerClients {
 }
 
 impl PeerClient {
+    /// Sends a message. P83 (protocol level): notes the level of the answer, and refuses one below the cluster's.
     async fn ask<Q: Serialize, A: DeserializeOwned>(
         &mut self,
         method: Method,
         content: Q,
         timeout: Duration,
     ) -> Result<Envelope<A>, NoAnswer> {
+        let exchanged = self.exchange::<Q, A>(method, content, timeout).await;
+        let levels = &self.clients.levels;
+        let (reply, level) = exchanged.inspect_err(|_| levels.did_not_answer(self.target))?;
+        levels.answered(reply.from, level);
+        levels.check(level).map_err(|refusal| NoAnswer::Refused(refusal.to_string()))?;
+        Ok(reply)
+    }
+
+    async fn exchange<Q: Serialize, A: DeserializeOwned>(
+        &mut self,
+        method: Method,
+        content: Q,
+        timeout: Duration,
+    ) -> Result<(Envelope<A>, ProtocolLevel), NoAnswer> {
         let identity = &self.clients.identity;
         if let Some(address) = identity.moved_to(self.target) {
             self.address = address;
         }
         let envelope =
             Envelope { from: identity.member(), directory: identity.directory_id(), to: self.target, content };
-        let mut request = tonic::Request::new(envelope.to_wire(identity.cluster())?);
+        let mut request = tonic::Request::new(envelope.to_wire(identity.cluster(), self.clients.levels.own())?);
         request.set_timeout(timeout);
         let channel = self.clients.channels.channel(&self.address).map_err(|_| NoAnswer::Address)?;
         let mut client = RaftClient::new(channel)
@@ -145,11 +162,12 @@ impl PeerClient {
         if ours != theirs && ![ours, theirs].contains(&ClusterId::NONE) {
             return Err(foreign_servers::refusal(theirs).into());
         }
+        let level = ProtocolLevel(reply.protocol_level);
         let reply: Envelope<A> = Envelope::from_wire(&reply)?;
         if ![reply.from, ANY_MEMBER].contains(&self.target) || reply.to != identity.member() {
             return Err(NoAnswer::Refused(format!("member {} answered instead of {}", reply.from, self.target)));
         }
-        Ok(reply)
+        Ok((reply, level))
     }
 
     /// Asks the member who it is. Returns its data directory too.

@@ -3,6 +3,7 @@
 use super::codec::CodecError;
 use super::group_types::GroupTypes;
 use super::leadership::NewerLeader;
+use super::levels::Levels;
 use super::log_store::LogStore;
 use super::member_list::{MemberList, MemberNode};
 use super::message_checks::{Known, commit_within};
@@ -27,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex, watch};
 use tonic::{Request, Response, Status};
-use types::{Caller, ClusterId};
+use types::{Caller, ClusterId, ProtocolLevel};
 use wire::MemberRole;
 use wire::connection::check_address;
 use wire::convert::cluster_from_wire;
@@ -47,6 +48,7 @@ pub(crate) struct PeerService {
     pub(super) snapshot: Arc<Mutex<SnapshotAssembly>>,
     pub(super) health: Health,
     pub(super) newer_leader: NewerLeader,
+    pub(super) levels: Levels,
 }
 
 impl PeerService {
@@ -90,6 +92,8 @@ impl PeerService {
         if self.member_list.borrow().was_removed(envelope.from) {
             return Err(Status::new(REMOVED, format!("member {} was removed from this group", envelope.from)));
         }
+        let admitted = self.levels.check(ProtocolLevel(body.protocol_level));
+        admitted.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         let is_founder = self.identity.other_founders().any(|(member, _)| member == envelope.from);
         // A sender that this member does not know yet may have been admitted by the others. Without the sender's vote, or without
         // this member's vote for the sender, the group could be left without a leader.
@@ -160,7 +164,7 @@ impl PeerService {
         content: A,
     ) -> Result<Response<RaftBody>, Status> {
         let envelope = Envelope { from: member, directory: self.identity.directory_id(), to: to.from, content };
-        let body = envelope.to_wire(self.identity.cluster());
+        let body = envelope.to_wire(self.identity.cluster(), self.levels.own());
         body.map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }
 }

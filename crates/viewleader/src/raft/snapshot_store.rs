@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 use types::access::Users;
 use types::placement::GroupSize;
-use types::{DirectoryKey, FencingToken, LeaseId, NodeId};
+use types::{DirectoryKey, FencingToken, LeaseId, NodeId, ProtocolLevel};
 use viewcore::coordination::LeaseAges;
 use viewcore::coordination::lease_ages::NO_LEASE;
 use viewcore::{ClusterState, Coordination, Security};
@@ -28,6 +28,17 @@ use viewcore::{ClusterState, Coordination, Security};
 const FILE: &str = "snapshot";
 /// The name of the file while it is being written.
 const NEW_FILE: &str = "snapshot.new";
+/// P83 (protocol level): from level 0.8 on, the content begins with this byte and the level, as four bytes in big-endian order.
+/// Content without a level begins with the version of the [`codec`].
+const LEVEL_FOLLOWS: u8 = 2;
+
+/// Splits encoded content into its protocol level and the rest.
+fn split_level(data: &[u8]) -> (ProtocolLevel, &[u8]) {
+    match data.strip_prefix(&[LEVEL_FOLLOWS]).and_then(<[u8]>::split_first_chunk) {
+        Some((level, rest)) => (ProtocolLevel(u32::from_be_bytes(*level)), rest),
+        None => (ProtocolLevel::V0_7, data),
+    }
+}
 
 /// The content of the file.
 #[derive(Clone, Serialize, Deserialize)]
@@ -124,11 +135,15 @@ impl SnapshotContent {
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, CodecError> {
-        match (self.version_offset, self.group_size) {
+        let content = match (self.version_offset, self.group_size) {
             (0, None) => codec::encode(self),
             (offset, None) => codec::encode(&(self, offset)),
             (offset, Some(group_size)) => codec::encode(&(self, offset, group_size)),
-        }
+        }?;
+        Ok(match self.state.level() {
+            ProtocolLevel::V0_7 => content,
+            level => [&[LEVEL_FOLLOWS][..], &level.0.to_be_bytes(), &content].concat(),
+        })
     }
 
     /// Returns the cluster state, the highest member ID and the coordination state, with the separately stored fields put back into them.
@@ -158,6 +173,10 @@ impl SnapshotContent {
     /// Decodes a snapshot, also one of an earlier version. The first versions stored only the cluster state. Their
     /// groups could not change their members yet, so the membership contains the highest member ID.
     pub(super) fn decode(data: &[u8]) -> Result<SnapshotContent, CodecError> {
+        let (level, data) = split_level(data);
+        if level > ProtocolLevel::NEWEST {
+            return Err(CodecError::Malformed(format!("a newer version has written it, at protocol level {level}")));
+        }
         let with_offset = |_: CodecError| {
             let (content, version_offset) = codec::decode(data)?;
             Ok(SnapshotContent { version_offset, ..content })
@@ -193,7 +212,7 @@ impl SnapshotContent {
         };
         let state_only =
             |_: CodecError| Ok(SnapshotContent { state: codec::decode(data)?, ..SnapshotContent::default() });
-        let content: SnapshotContent = codec::decode(data)
+        let mut content: SnapshotContent = codec::decode(data)
             .or_else(with_offset)
             .or_else(with_group_size)
             .or_else(without_backups)
@@ -201,6 +220,7 @@ impl SnapshotContent {
             .or_else(without_keys)
             .or_else(without_coordination)
             .or_else(state_only)?;
+        content.state.restore_level(level);
         let checked = content.state.check().and_then(|()| content.coordination.check());
         let checked = checked.and_then(|()| content.security.check());
         checked.map_err(|what| CodecError::Malformed(what.to_owned()))?;
@@ -281,13 +301,15 @@ impl SnapshotStore {
         if last.as_ref().is_some_and(|last| last.label.last_log > meta.last_log_id) {
             return Ok(());
         }
+        let (level, _) = split_level(&data);
         let stored = Stored { label: meta.into(), data };
         let bytes = match codec::encode(&stored) {
             Ok(bytes) => bytes,
             Err(error) => return Err(failed(error.to_string())),
         };
         let directory = self.directory.clone();
-        match tokio::task::spawn_blocking(move || directory.write_small(FILE, &bytes)).await {
+        let write = move || directory.raise_level(level).and_then(|()| directory.write_small(FILE, &bytes));
+        match tokio::task::spawn_blocking(write).await {
             Ok(Ok(())) => {
                 self.durable.send_modify(|durable| *durable = Ok(stored.index()));
                 *last = Some(stored);

@@ -130,6 +130,7 @@ impl StateMachine {
 
     fn publish(&self) {
         metrics::gauge!("viewleader_epoch").set(self.state.epoch().0 as f64);
+        metrics::gauge!("viewleader_protocol_level").set(self.state.level().0);
         self.users.send_if_modified(|users| {
             let changed = !Arc::ptr_eq(users, &self.state.users);
             users.clone_from(&self.state.users);

@@ -26,8 +26,8 @@ pub(super) async fn open(
     on_failure: impl FnOnce(WalError) + Send + 'static,
 ) -> Result<(LogStore, StateMachine), Error> {
     let path = directory.path().join(LOG_DIRECTORY);
-    let machine = StateMachine::open(directory)?;
-    let mut log = LogStore::open(files, &path, has_thread, machine.durable_snapshot(), on_failure)?;
+    let machine = StateMachine::open(directory.clone())?;
+    let mut log = LogStore::open(files, &path, has_thread, machine.durable_snapshot(), on_failure)?.marking(directory);
     // Without its log, the member has forgotten its votes and could vote a second time.
     if log.is_new() && (identity.has_begun() || machine.applied().is_some()) {
         return Err(Error::LogLost { path, member: identity.member() });

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;
-use types::{ClusterId, PartitionCount};
+use types::{ClusterId, PartitionCount, ProtocolLevel};
 use viewcore::{Bootstrap, Command};
 
 /// For tests of the log alone: a snapshot that lets it purge any entry.
@@ -166,6 +166,24 @@ async fn machine_with_snapshot(path: &Path) {
     let mut machine = StateMachine::open(Arc::new(DataDirectory::open(path).unwrap())).unwrap();
     machine.apply_entries([bootstrap()]);
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+}
+
+/// P83 (protocol level). Guards against a snapshot that loses the level, and against one that 0.7 finds in a directory that it accepts.
+#[tokio::test]
+async fn a_snapshot_keeps_the_level_and_marks_the_directory_of_its_receiver() {
+    let open = |root: &TempDir| StateMachine::open(Arc::new(DataDirectory::open(root.path()).unwrap())).unwrap();
+    let (sending, receiving) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let raise = Command::RaiseLevel { planned_on: types::Epoch(1), level: ProtocolLevel::V0_8 };
+    let raise = Entry { log_id: log_id(1, 1, 6), payload: EntryPayload::Normal(raise.into()) };
+    let mut sender = open(&sending);
+    for (entry, level, format_version) in [(bootstrap(), ProtocolLevel::V0_7, 1), (raise, ProtocolLevel::V0_8, 2)] {
+        sender.apply_entries([entry]);
+        let built = sender.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        assert_eq!(built.snapshot[0], format_version);
+        open(&receiving).install_snapshot(&built.meta, built.snapshot).await.unwrap();
+        assert_eq!(open(&receiving).watch().borrow().level(), level);
+        assert_eq!(DataDirectory::open(receiving.path()).unwrap().level(), level);
+    }
 }
 
 /// Guards against a copy of a cluster that counts as moved while its view still has the addresses of the original.

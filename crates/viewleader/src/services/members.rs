@@ -3,7 +3,8 @@
 use super::{LeadersService, no_leader};
 use crate::raft::NotChanged;
 use tonic::Request;
-use types::{ClusterId, ErrorCode};
+use types::{ClusterId, ErrorCode, ProtocolLevel};
+use viewcore::protocol_level::check_admits;
 use wire::connection::check_address;
 use wire::convert::{cluster_to_wire, error};
 use wire::timing::COMMIT_WAIT_MAX;
@@ -33,6 +34,9 @@ impl LeadersService {
             let why = "the cluster is still being created; try again in a moment";
             return Err(error(ErrorCode::NotBootstrapped, why));
         }
+        let level = self.group.state().borrow().level();
+        check_admits(level, ProtocolLevel(request.protocol_level))
+            .map_err(|refusal| error(refusal.code(), refusal.to_string()))?;
         let group = self.group.clone();
         let admit = async move { group.admit_member(request.directory, &request.address).await };
         let member = in_background(admit).await.map_err(|why| reason(&why))?;

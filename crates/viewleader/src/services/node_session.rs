@@ -30,7 +30,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 use types::health::Trouble;
 use types::{
-    Caller, ClusterId, DirectoryKey, Epoch, ErrorCode, Incarnation, LeaseId, LogMark, NodeId, PartitionId, Term, View,
+    Caller, ClusterId, DirectoryKey, Epoch, ErrorCode, Incarnation, LeaseId, LogMark, NodeId, PartitionId,
+    ProtocolLevel, Term, View,
 };
 use viewcore::leader::NewStart;
 use viewcore::notes::Start;
@@ -93,6 +94,7 @@ struct Applicant {
     started_by: Start,
     troubles: Vec<Trouble>,
     has_crashed: bool,
+    level: ProtocolLevel,
 }
 
 impl LeadersService {
@@ -168,6 +170,7 @@ impl LeadersService {
             )
         };
         let (clock_question, has_crashed) = (register.clock_question, register.crashed);
+        let level = ProtocolLevel(register.protocol_level);
         let troubles = troubles_from_wire(register.troubles.clone());
         let started_by = start_from_wire(register.started_by.clone().unwrap_or_default());
         let registration = node_messages::registration(register)?;
@@ -182,7 +185,7 @@ impl LeadersService {
             return Err(End::refused(refusal.code(), refusal.to_string()));
         }
         let leader = self.leadership().await.ok_or_else(|| End::not_leader(None))?;
-        let applicant = Applicant { registration, key, started_by, troubles, has_crashed };
+        let applicant = Applicant { registration, key, started_by, troubles, has_crashed, level };
         let (mut session, registered) = self.register(applicant, leader, issuance, out.clone()).await?;
         let clock_answer = self.environment.agreed_clock().answer(clock_question, &registered.member_addresses);
         let ended = match session.send(ToNode::Registered(v1::Registered { clock_answer, ..registered })).await {
@@ -197,7 +200,7 @@ impl LeadersService {
 
     async fn register(
         &self,
-        Applicant { registration, key, started_by, troubles, has_crashed }: Applicant,
+        Applicant { registration, key, started_by, troubles, has_crashed, level }: Applicant,
         leader: LeaderHandle,
         issuance: impl FnOnce(watch::Receiver<Arc<ClusterState>>, NodeId) -> Issuance,
         out: Out,
@@ -210,7 +213,7 @@ impl LeadersService {
         let known = registration.node.and_then(|node| state.borrow().node(node).map(|info| info.incarnation));
         let restarted = known.is_some_and(|known| known < incarnation);
         let address = registration.address.clone();
-        let command = Command::RegisterWithKey(registration.clone(), key);
+        let command = state.borrow().registering(registration.clone(), key, level);
         // The leader is asked only if the registration would succeed, so that any other reason for a refusal comes first.
         let would_succeed = || ClusterState::clone(&state.borrow()).apply(&command).is_ok();
         match registration.node.filter(|_| would_succeed()) {
@@ -221,6 +224,9 @@ impl LeadersService {
         let (node, accepted_at) = match propose_command(&self.group, command, REGISTRATION_WAIT_MAX).await {
             Ok(Ok(Done::Registered { node, accepted_at })) => (node, accepted_at),
             Ok(Ok(other)) => return Err(unexpected(&other).into()),
+            Ok(Err(Refusal::LevelTooLow { level: risen, .. })) if level >= risen => {
+                return Err(End::refused(ErrorCode::Unavailable, "the protocol level has just risen; try again"));
+            }
             Ok(Err(refusal)) => {
                 tracing::warn!(%address, %refusal, "did not register a storage node");
                 if let Refusal::SawLaterEpoch { node, seen, .. } = refusal {
@@ -235,6 +241,8 @@ impl LeadersService {
             }
         };
         tracing::info!(%node, %address, %incarnation, restarted, "registered a storage node");
+        let announced = LeaderInput::Event(Event::NodeLevel { node, incarnation, level });
+        leader.inputs.send(announced).await.map_err(|_| End::not_leader(None))?;
         let number = self.sessions.fetch_add(1, Ordering::Relaxed);
         let superseded = CancellationToken::new();
         let began =

@@ -54,6 +54,7 @@ impl LeadersService {
             None => BTreeMap::new(),
         };
         let view = state.view();
+        let holding_back = memory.map(|memory| memory.leader.holding_level_back(&state)).unwrap_or_default();
         v1::StatusReply {
             cluster: match state.cluster() {
                 ClusterId::NONE => bytes::Bytes::new(),
@@ -82,6 +83,8 @@ impl LeadersService {
             awaits_reports: facts.awaits_reports(),
             dead_fronts,
             may_fail: verdict::may_fail(&facts).name().to_owned(),
+            protocol_level: state.level().0,
+            protocol_level_held_by: holding_back.iter().map(ToString::to_string).collect(),
         }
     }
 }

@@ -274,7 +274,7 @@ async fn an_invalid_message_ends_only_its_session() {
     assert!(matches!(empty.next().await, Some(ToNode::Refused(_))));
 
     let mut raft = wire::v1::raft_client::RaftClient::connect(format!("http://{address}")).await.unwrap();
-    let garbage = |body: Vec<u8>| v1::RaftBody { cluster: bytes::Bytes::new(), body: body.into() };
+    let garbage = |body: Vec<u8>| v1::RaftBody { body: body.into(), ..Default::default() };
     for body in [vec![], vec![1], vec![2, 3], vec![1; 100], vec![255; 1000]] {
         assert!(raft.append_entries(garbage(body.clone())).await.is_err());
         assert!(raft.vote(garbage(body.clone())).await.is_err());

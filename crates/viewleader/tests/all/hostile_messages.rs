@@ -49,7 +49,7 @@ async fn oversized_requests_do_not_reach_the_log() {
 /// A member's message in its encoding: the sender, its data directory, the receiver, and the content.
 fn raft_message(from: u64, directory: u64, to: u64, content: impl serde::Serialize) -> v1::RaftBody {
     let body = postcard::to_extend(&(from, directory, to, content), vec![1]).unwrap();
-    v1::RaftBody { cluster: Vec::new().into(), body: body.into() }
+    v1::RaftBody { body: body.into(), ..Default::default() }
 }
 
 /// Guards against a message with the highest possible term. Every later election needs a higher one, so the group would

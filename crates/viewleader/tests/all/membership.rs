@@ -369,7 +369,8 @@ async fn a_new_member_catches_up_from_a_snapshot() {
     let mut node = Node::new(1).await;
     let mut session = node.join(&cluster).await;
     let never = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let request = v1::JoinRequest { directory: 7, address: never.local_addr().unwrap().to_string() };
+    let request =
+        v1::JoinRequest { directory: 7, address: never.local_addr().unwrap().to_string(), ..Default::default() };
     assert_eq!(cluster.members[0].client().join(request).await.unwrap().into_inner().member, 2);
     assert_eq!(remove(&cluster, 2).await, None);
     // Commit more entries than the log keeps after a snapshot.
@@ -405,7 +406,7 @@ async fn each_data_directory_gets_one_id_and_no_id_is_reused() {
     let listeners: Vec<_> = (0..3).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     let at = |n: usize| listeners[n].local_addr().unwrap().to_string();
     let join = async |directory: u64, address: String| {
-        let request = v1::JoinRequest { directory, address };
+        let request = v1::JoinRequest { directory, address, ..Default::default() };
         soon("an answer", async {
             loop {
                 let reply = cluster.members[0].client().join(request.clone()).await.unwrap().into_inner();

@@ -276,7 +276,7 @@ async fn abandoned_commands_are_logged() {
     cluster.members[(leader + 1) % 3].kill().await;
     cluster.members[(leader + 2) % 3].kill().await;
     let (leaders, identity) = (|| LeadersClient::new(channel.clone()), || IdentityClient::new(channel.clone()));
-    let join = v1::JoinRequest { directory: 9, address: "127.0.0.1:9".into() };
+    let join = v1::JoinRequest { directory: 9, address: "127.0.0.1:9".into(), ..Default::default() };
     let revoke = v1::SecureRequest { order: Some(v1::secure_request::Order::Revoke("node/9".into())) };
     let commands = futures::future::join5(
         async { leaders().operate(v1::OperateRequest::from(&Operation::PauseMoves)).await },

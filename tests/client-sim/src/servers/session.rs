@@ -36,6 +36,7 @@ fn registration(node: &Node) -> v1::Register {
         directory_key: unique,
         address: address(node.host),
         weight: 100,
+        protocol_level: types::ProtocolLevel::NEWEST.0,
         highest_epoch: view.epoch.0,
         ..Default::default()
     }

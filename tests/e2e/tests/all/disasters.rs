@@ -75,6 +75,8 @@ async fn an_encrypted_cluster_loses_all_viewleaders_under_load_during_a_move() -
     let viewleader = playground.of(Role::Viewleader)?.remove(0);
     let founded = json(&leaders, &format!("{as_admin} {} --yes", recover_line(&viewleader, &nodes)))?;
     ensure!(founded["may_be_lost"] == serde_json::json!([]) && founded["encrypted"] == true, "{founded}");
+    let format: u32 = std::fs::read_to_string(viewleader.data_dir.join("FORMAT"))?.trim().parse()?;
+    ensure!(format == types::ProtocolLevel::NEWEST.format(), "the new group has lost the protocol level");
     let host = [("DHT_IDENTITY_DIR", identity.to_str().context("a path in UTF-8")?)];
     let mut servers = vec![Server::start(&viewleader, &[], &host)?];
     for node in &nodes {

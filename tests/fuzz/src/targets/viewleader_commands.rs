@@ -65,6 +65,7 @@ pub(super) fn history() -> Vec<Command> {
         Command::Coordinate(vec![Request::Revoke(LeaseId(1))]),
         Command::OffsetVersions(1_000),
         Command::SetGroupSize(types::placement::GroupSize::Nodes(8)),
+        Command::RaiseLevel { planned_on: Epoch(9), level: types::ProtocolLevel::V0_8 },
         Command::Coordinate(vec![Request::RetireTokens(FencingToken(1_000))]),
     ]
 }

@@ -9,11 +9,13 @@ use crate::terminal::output::{self, counted, print};
 use client::{ClusterStatus, MayFail, MemberStatus, Moves, StatusDetails, Verdict};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
+use std::borrow::Borrow;
 use types::PartitionId;
 use types::health::{Program, Task};
 use wire::MemberRole;
 
-const NAMESPACES_SHOWN_MAX: usize = 6;
+/// The most names in one line.
+const NAMES_SHOWN_MAX: usize = 6;
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
     let admin = Admin::new(globals, flags)?;
@@ -105,13 +107,22 @@ fn console_text(members: &[MemberStatus], scheme: &str) -> String {
     member.map(|member| format!("\nweb console: {scheme}://{}/", member.http_address)).unwrap_or_default()
 }
 
+fn level_text(details: &StatusDetails) -> String {
+    match (details.protocol_level, &details.protocol_level_held_by[..]) {
+        (None, _) => String::new(),
+        (Some(level), []) => format!("\nprotocol level: {level}"),
+        (Some(level), held_by) => format!("\nprotocol level: {level}, held back: {}", first_names(held_by)),
+    }
+}
+
 fn status_text(status: &ClusterStatus, details: &StatusDetails, moves: &Moves, scheme: &str) -> String {
     let mut text = format!(
-        "{}cluster {}, epoch {}: {}{}\n\nviewleaders\n{}\n\nstorage nodes{}\n{}\n\npartitions\n{}",
+        "{}cluster {}, epoch {}: {}{}{}\n\nviewleaders\n{}\n\nstorage nodes{}\n{}\n\npartitions\n{}",
         status.verdict.as_ref().map(verdict_text).unwrap_or_default(),
         status.cluster,
         status.epoch.0,
         health(status, details),
+        level_text(details),
         console_text(&status.members, scheme),
         members_table(&status.members, details),
         if has_leader(status) { "" } else { ", as last known" },
@@ -122,7 +133,7 @@ fn status_text(status: &ClusterStatus, details: &StatusDetails, moves: &Moves, s
         text.push_str(&format!("\n  may fail now: {}", may_fail.words()));
     }
     let fronts: Vec<Vec<String>> =
-        fronts(details).map(|front| vec![front.address.clone(), namespaces_text(front)]).collect();
+        fronts(details).map(|front| vec![front.address.clone(), first_names(&namespaces(front))]).collect();
     if !fronts.is_empty() {
         text.push_str(&format!("\n\netcd fronts\n{}", output::table(&["address", "namespaces"], &fronts)));
     }
@@ -152,12 +163,10 @@ fn namespaces(front: &Program) -> Vec<&str> {
     front.tasks.iter().map(|task| task.name.as_str()).collect()
 }
 
-fn namespaces_text(front: &Program) -> String {
-    match namespaces(front) {
-        names if names.len() <= NAMESPACES_SHOWN_MAX => names.join(", "),
-        names => {
-            format!("{} and {} more", names[..NAMESPACES_SHOWN_MAX].join(", "), names.len() - NAMESPACES_SHOWN_MAX)
-        }
+fn first_names(names: &[impl Borrow<str>]) -> String {
+    match names.split_at(names.len().min(NAMES_SHOWN_MAX)) {
+        (all, []) => all.join(", "),
+        (first, rest) => format!("{} and {} more", first.join(", "), rest.len()),
     }
 }
 
@@ -222,6 +231,8 @@ fn status_json(status: &ClusterStatus, details: &StatusDetails, moves: &Moves) -
             "underway": moves.underway.len(), "planned": moves.planned.len(),
             "paused": moves.paused, "complete": moves.complete,
         },
+        "protocol_level": details.protocol_level.map(|level| level.to_string()),
+        "protocol_level_held_by": details.protocol_level_held_by,
         "alarms": status.alarms,
         "notices": details.notices,
         "fronts": fronts(details).map(|front| json!({ "address": front.address, "namespaces": namespaces(front) })).collect::<Vec<_>>(),
@@ -316,6 +327,15 @@ alarms
         assert!(text.contains(": waiting\n"), "{text}");
         assert!(text.contains("none yet; start one with: dhtctl storaged"), "{text}");
         assert!(text.contains("0 of 2 storage nodes have registered"), "{text}");
+    }
+
+    #[test]
+    fn status_says_what_holds_the_protocol_level_back() {
+        let mut details = StatusDetails::default();
+        details.protocol_level = Some(types::ProtocolLevel::V0_7);
+        details.protocol_level_held_by = vec!["viewleader 2 announces 0.7".into(), "n2 is down".into()];
+        let text = status_text(&status(), &details, &Moves::default(), "http");
+        assert!(text.contains("\nprotocol level: 0.7, held back: viewleader 2 announces 0.7, n2 is down\n"), "{text}");
     }
 
     /// Guards against changes that break scripts.

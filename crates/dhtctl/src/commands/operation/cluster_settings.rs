@@ -9,6 +9,7 @@ use client::{Configure, GroupSize, Moves, Operation, Order};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::time::Duration;
+use types::ProtocolLevel;
 use types::limits::REPLICATION_MAX;
 
 #[derive(Clone, Debug, Subcommand)]
@@ -94,8 +95,8 @@ pub(crate) async fn run(globals: &GlobalFlags, action: ClusterAction) -> Result<
     }
     // After a change, too, show all settings.
     let (moves, outlook) = admin.outlook(None).await?;
-    let groups = outlook.group_size;
-    print(globals.output, || text(&moves, groups), || json(&moves, groups), || raw(&moves, groups))
+    let (groups, level) = (outlook.group_size, admin.view().await?.level);
+    print(globals.output, || text(&moves, groups, level), || json(&moves, groups, level), || raw(&moves, groups))
 }
 
 fn order(setting: Setting) -> Result<(ClusterFlags, Order), Failure> {
@@ -149,14 +150,14 @@ fn rows(moves: &Moves, groups: Option<GroupSize>) -> impl Iterator<Item = (&'sta
     .chain(groups.map(|size| ("group-size", size.to_string(), groups_meaning(size))))
 }
 
-fn text(moves: &Moves, groups: Option<GroupSize>) -> String {
+fn text(moves: &Moves, groups: Option<GroupSize>, level: ProtocolLevel) -> String {
     let cells: Vec<_> =
         rows(moves, groups).map(|(name, value, meaning)| vec![name.to_owned(), value, meaning]).collect();
     let paused = if moves.paused { "\n\nmoves are paused; start them with: dhtctl rebalance resume" } else { "" };
-    format!("{}{paused}", output::table(&["setting", "value", "meaning"], &cells))
+    format!("{}\n\nprotocol level: {level}{paused}", output::table(&["setting", "value", "meaning"], &cells))
 }
 
-fn json(moves: &Moves, groups: Option<GroupSize>) -> Value {
+fn json(moves: &Moves, groups: Option<GroupSize>, level: ProtocolLevel) -> Value {
     json!({
         "epoch": moves.epoch.0,
         "replication": moves.replication,
@@ -164,6 +165,7 @@ fn json(moves: &Moves, groups: Option<GroupSize>) -> Value {
         "rebalance_bytes_per_second": moves.fill_bytes_per_second,
         "moves_per_node": moves.moves_per_node,
         "group_size": groups.map(|size| size.to_string()),
+        "protocol_level": level.to_string(),
         "paused": moves.paused,
     })
 }
@@ -190,16 +192,18 @@ mod tests {
     #[test]
     fn settings_are_printed_as_they_are_set() {
         assert_eq!(
-            text(&moves(), Some(GroupSize::Auto)),
+            text(&moves(), Some(GroupSize::Auto), ProtocolLevel::V0_8),
             "  setting         value     meaning
   replication     3         3 replicas of each partition
   replace-after   1m30s     a node is replaced once it has been dead for 1m 30s
   rebalance-rate  67108864  a node fills others with at most 64.0 MiB/s
   moves-per-node  1         a node sends or receives 1 replica at a time
-  group-size      auto      the replicas of a partition are within a group of 6 to 11 nodes"
+  group-size      auto      the replicas of a partition are within a group of 6 to 11 nodes
+
+protocol level: 0.8"
         );
         let unlimited = Moves { fill_bytes_per_second: 0, paused: true, ..moves() };
-        let shown = text(&unlimited, None);
+        let shown = text(&unlimited, None, ProtocolLevel::V0_8);
         assert!(shown.contains("no limit") && shown.ends_with("dhtctl rebalance resume"), "{shown}");
         let typed = raw(&moves(), None);
         assert_eq!(typed[1], "replace-after 1m30s");

@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stream::{Patience, SessionEnd};
 use tokio::sync::{mpsc, watch};
-use types::{Epoch, StartedBy, Term, View};
+use types::{Epoch, ProtocolLevel, StartedBy, Term, View};
 use wire::routes::Routes;
 
 /// The pause after every address has failed.
@@ -57,6 +57,8 @@ pub(crate) struct NodeDescription {
     pub(crate) highest_promised: Term,
     /// Whether the previous start ended without closing its log.
     pub(crate) has_crashed: bool,
+    /// P83 (protocol level): the level that this node announces.
+    pub(crate) protocol_level: ProtocolLevel,
     pub(crate) started_by: StartedBy,
     pub(crate) flags: Vec<String>,
 }

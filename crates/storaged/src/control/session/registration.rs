@@ -125,6 +125,7 @@ impl Session {
             clock_question: self.clocks.ask(),
             troubles: troubles_to_wire(self.health.troubles()),
             crashed: self.description.has_crashed,
+            protocol_level: self.description.protocol_level.0,
         }
     }
 

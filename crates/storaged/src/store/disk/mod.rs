@@ -47,6 +47,7 @@ pub(crate) struct NodeDisk {
 
 /// The opened directory of an accepted node: its view is durable, its partitions are read.
 pub(crate) struct JoinedDisk {
+    pub(crate) directory: Arc<DataDirectory>,
     pub(crate) identity: AcceptedIdentity,
     pub(crate) history: Arc<OwnHistory>,
     pub(crate) marks: KnownMarks,
@@ -113,6 +114,7 @@ impl NodeDisk {
         view: Arc<View>,
     ) -> Result<JoinedDisk, Error> {
         let NodeDisk { identity, history, marks, replayed, log, engine } = self;
+        raise_level(directory, &view).await?;
         // The view is written first, because an identity without a view would look like a lost log.
         let known = replayed.view.newest().filter(|_| replayed.view.gap().is_none()).cloned();
         if known.as_ref().is_none_or(|known| known.epoch < view.epoch || known.cluster != view.cluster) {
@@ -121,16 +123,16 @@ impl NodeDisk {
             written.ok_or(Error::Wal(wal::WalError::Failed))?;
         }
         let accepted = *accepted;
-        let directory = directory.clone();
+        let (directory, directory_to_join) = (directory.clone(), directory.clone());
         let engine_to_read = engine.clone();
         let partitions = blocking(move || {
             if !identity.has_joined() {
-                identity.join(&directory, accepted.cluster, accepted.node)?;
+                identity.join(&directory_to_join, accepted.cluster, accepted.node)?;
             }
             Ok(replayed.join(engine_to_read.as_ref())?)
         })
         .await?;
-        Ok(JoinedDisk { identity: accepted, history, marks, view, partitions, log, engine })
+        Ok(JoinedDisk { directory, identity: accepted, history, marks, view, partitions, log, engine })
     }
 
     /// Closes the directory of a node that was never accepted.
@@ -151,6 +153,18 @@ pub(crate) async fn close(log: Arc<WalSharedLog>, engine: Arc<dyn Engine>) -> Re
         Ok(closed?)
     })
     .await
+}
+
+/// P83 (protocol level): marks the directory with the level of a view, before that view is written.
+///
+/// # Errors
+/// [`Error`] if the mark can't be written.
+pub(crate) async fn raise_level(directory: &Arc<DataDirectory>, view: &View) -> Result<(), Error> {
+    let (directory, level) = (directory.clone(), view.level);
+    if level <= directory.level() {
+        return Ok(());
+    }
+    blocking(move || Ok(directory.raise_level(level)?)).await
 }
 
 /// P1 (committed state only): a node must not start from parts of different directories, because it would forget promises.
@@ -182,7 +196,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 mod tests {
     use super::*;
     use doubles::MemoryEngine;
-    use types::{ClusterId, Epoch, NodeId, PartitionCount};
+    use types::{ClusterId, Epoch, NodeId, PartitionCount, ProtocolLevel};
 
     const CLUSTER: ClusterId = ClusterId(7);
 
@@ -201,6 +215,26 @@ mod tests {
             }
         };
         NodeDisk::open(config, directory, Arc::default()).await.unwrap()
+    }
+
+    /// P83 (protocol level). Guards against a view of a later level in a directory that 0.7 accepts.
+    #[tokio::test]
+    async fn the_directory_gets_the_level_of_the_first_view() {
+        let root = tempfile::tempdir().unwrap();
+        let mut config = Config::new(vec!["host:1".to_owned()], root.path().to_owned());
+        config.engine = Some(Arc::new(MemoryEngine::new()));
+        for (epoch, level) in [(2, ProtocolLevel::V0_7), (3, ProtocolLevel::V0_8)] {
+            let (disk, directory) = open(&config).await;
+            let incarnation = disk.identity.incarnation;
+            let accepted = AcceptedIdentity { cluster: CLUSTER, node: NodeId(1), incarnation, accepted_at: Epoch(1) };
+            let view = Arc::new(View { level, ..View::clone(&view(epoch)) });
+            let joined = disk.join(&directory, &accepted, view).await.unwrap();
+            assert_eq!(directory.level(), level);
+            close(joined.log, joined.engine).await.unwrap();
+        }
+        let (disk, _directory) = open(&config).await;
+        assert_eq!(disk.replayed.view.newest().unwrap().level, ProtocolLevel::V0_8);
+        disk.close().await.unwrap();
     }
 
     /// Guards against a node that can't start because a change of the view is missing on its disk, and against one that
@@ -225,14 +259,14 @@ mod tests {
             assert!(written.is_some());
         }
         close(joined.log, joined.engine).await.unwrap();
-        drop(directory);
+        drop((directory, joined.directory));
 
         let (disk, directory) = open(&config).await;
         assert_eq!(disk.replayed.view.newest(), Some(&view(3)));
         assert!(disk.replayed.view.gap().is_some());
         let joined = disk.join(&directory, &accepted, view(5)).await.unwrap();
         close(joined.log, joined.engine).await.unwrap();
-        drop(directory);
+        drop((directory, joined.directory));
 
         let (disk, _directory) = open(&config).await;
         assert_eq!((disk.replayed.view.newest(), disk.replayed.view.gap()), (Some(&view(5)), None));

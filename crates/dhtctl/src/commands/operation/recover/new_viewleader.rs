@@ -11,25 +11,31 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use storaged::StoppedNode;
-use types::ClusterId;
 use types::access::{ANYONE, Permission, Users};
+use types::{ClusterId, ProtocolLevel};
 use viewleader::{NewGroup, NodeSummary, Refounding, ReplicaSummary};
 
-const FORMAT: u32 = 1;
+const FORMAT: u32 = ProtocolLevel::NEWEST.format();
 /// Far more than the largest view and all users.
 const SUMMARY_BYTES_MAX: u64 = 256 << 20;
 const LIVING_GROUP_ANSWER_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
 struct SummaryFile {
+    /// Also says which protocol level the summary's view has.
     format: u32,
     is_encrypted: bool,
     summary: NodeSummary,
-    /// Of the two fields before it.
+    /// Of the fields before it.
     crc32c: u32,
 }
 
 impl SummaryFile {
+    fn new(summary: NodeSummary, is_encrypted: bool) -> SummaryFile {
+        let file = SummaryFile { format: summary.view.level.format(), is_encrypted, summary, crc32c: 0 };
+        SummaryFile { crc32c: file.checksum(), ..file }
+    }
+
     fn of_directory(path: &Path) -> Result<SummaryFile, Failure> {
         let stopped = StoppedNode::open(path)?;
         if stopped.is_stale {
@@ -57,8 +63,7 @@ impl SummaryFile {
             tokens_retired,
             replicas: replicas.collect(),
         };
-        let file = SummaryFile { format: FORMAT, is_encrypted: stopped.is_encrypted, summary, crc32c: 0 };
-        Ok(SummaryFile { crc32c: file.checksum(), ..file })
+        Ok(SummaryFile::new(summary, stopped.is_encrypted))
     }
 
     fn read(path: &Path) -> Result<SummaryFile, Failure> {
@@ -76,13 +81,16 @@ impl SummaryFile {
             return Err(Failure::usage(format!("{shown} was written by a newer dhtctl; use that one")));
         }
         let file = serde_json::from_slice::<SummaryFile>(&text).ok().filter(|file| file.checksum() == file.crc32c);
-        file.ok_or_else(|| {
+        let mut file = file.ok_or_else(|| {
             Failure::usage(format!("{shown} is no complete summary; write it with dhtctl recover --summarise"))
-        })
+        })?;
+        file.summary.view.level = ProtocolLevel::of_format(file.format);
+        Ok(file)
     }
 
     fn checksum(&self) -> u32 {
-        crc32c::crc32c(&serde_json::to_vec(&(self.is_encrypted, &self.summary)).unwrap_or_default())
+        let content = serde_json::to_vec(&(self.is_encrypted, &self.summary)).unwrap_or_default();
+        crc32c::crc32c_append(ProtocolLevel::of_format(self.format).0, &content)
     }
 }
 
@@ -197,4 +205,30 @@ fn consequences(refounding: &Refounding, nodes: usize, is_encrypted: bool) -> St
         state.cluster(),
         counted(state.users.iter().len(), "user"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{DirectoryKey, FencingToken, Incarnation, NodeId, PartitionCount, View};
+
+    /// Guards against a new group that loses the protocol level, because the JSON of a view doesn't contain it.
+    #[test]
+    fn a_summary_keeps_the_protocol_level() {
+        let path = tempfile::NamedTempFile::new().unwrap();
+        for level in [ProtocolLevel::V0_7, ProtocolLevel::V0_8] {
+            let summary = NodeSummary {
+                node: NodeId(1),
+                incarnation: Incarnation(1),
+                key: DirectoryKey(1),
+                view: View { level, ..View::new(ClusterId(7), PartitionCount::new(1).unwrap(), 1) },
+                users: Users::default(),
+                version_offset: 0,
+                tokens_retired: FencingToken(0),
+                replicas: Default::default(),
+            };
+            std::fs::write(&path, serde_json::to_vec(&SummaryFile::new(summary.clone(), false)).unwrap()).unwrap();
+            assert_eq!(SummaryFile::read(path.path()).unwrap().summary, summary);
+        }
+    }
 }
