@@ -31,6 +31,8 @@ const LOCKS_MAX: usize = 20;
 const WAITING_MAX: usize = 5;
 /// The most namespaces that are named for a front.
 const NAMESPACES_MAX: usize = 50;
+/// The most servers that are named for holding the protocol level back.
+const HOLDERS_MAX: usize = 6;
 /// The most partitions whose problem is explained.
 const STUCK_MAX: usize = 5;
 
@@ -60,7 +62,8 @@ impl LeadersService {
     fn own_overview(&self, memory: Option<&LeaderMemory>) -> Overview {
         let Assessment { state, overdue, facts, programs, tasks, .. } =
             self.assess(memory, &known_members(&self.introductions));
-        let (alarms, notices) = alarms_and_notices(&facts);
+        let (alarms, mut notices) = alarms_and_notices(&facts);
+        notices.extend(memory.and_then(|memory| held_level(&state, memory)));
         let now_ms = self.history.now_ms();
         let overview = json!({
             "time": now_ms,
@@ -143,6 +146,18 @@ fn verdict_json(verdict: &viewcore::Verdict) -> Value {
         "level": level, "sentence": sentence, "meaning": meaning, "advice": advice, "command": command,
         "afterwards": afterwards,
     })
+}
+
+/// P83 (protocol level): the notice that names the servers that hold the level back, if there are any.
+fn held_level(state: &ClusterState, memory: &LeaderMemory) -> Option<String> {
+    let holders = memory.leader.holding_level_back(state);
+    let named = Vec::from_iter(holders.iter().take(HOLDERS_MAX).map(ToString::to_string)).join(", ");
+    let rest = match holders.len() {
+        0 => return None,
+        1..=HOLDERS_MAX => String::new(),
+        count => format!(" and {} more", count - HOLDERS_MAX),
+    };
+    Some(format!("the protocol level is held back at {}: {named}{rest}", state.level()))
 }
 
 /// Why partitions have not been served for some time.

@@ -2,6 +2,8 @@
 
 use crate::support::{Cluster, Node, Watcher, register, soon};
 use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
 use types::ProtocolLevel;
 use wire::v1;
 
@@ -92,4 +94,20 @@ async fn a_late_founder_does_not_hold_a_new_cluster_back_and_must_have_its_level
     cluster.members[2].config.environment.hold_protocol_level = None;
     cluster.members[2].start();
     Watcher::new(&cluster.members[2]).await.view_where(|view| view.level == ProtocolLevel::V0_8).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_console_says_what_holds_the_level_back() {
+    let mut cluster = Cluster::new(1);
+    let http = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = http.local_addr().unwrap();
+    cluster.members[0].config.environment.hold_protocol_level = Some(ProtocolLevel::V0_7);
+    cluster.members[0].start_with_http(Some(http));
+    let mut nodes = upgraded_nodes().await;
+    let _sessions = cluster.join_all(&mut nodes).await;
+    let notice = format!("the protocol level is held back at 0.7: viewleader {} announces 0.7", cluster.id_of(0).await);
+    let mut page = TcpStream::connect(address).await.unwrap();
+    page.write_all(b"GET /console/events HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
+    let mut lines = BufReader::new(page).lines();
+    soon("the notice", async { while !lines.next_line().await.unwrap().unwrap().contains(&notice) {} }).await;
 }
