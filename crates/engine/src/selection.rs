@@ -54,12 +54,21 @@ impl Selection {
     /// The first one of `decode`.
     pub fn page<Row, E>(
         &self,
-        mut rows: impl DoubleEndedIterator<Item = Row>,
+        rows: impl DoubleEndedIterator<Item = Row>,
+        decode: impl FnMut(Row) -> Result<(Bytes, Record), E>,
+    ) -> Result<Vec<(Bytes, Record)>, E> {
+        if self.descending { self.first_page(rows.rev(), decode) } else { self.first_page(rows, decode) }
+    }
+
+    /// As [`Selection::page`], for rows that already come in the selection's order.
+    pub(crate) fn first_page<Row, E>(
+        &self,
+        mut rows: impl Iterator<Item = Row>,
         mut decode: impl FnMut(Row) -> Result<(Bytes, Record), E>,
     ) -> Result<Vec<(Bytes, Record)>, E> {
         let (mut page, mut bytes) = (Vec::new(), 0);
         while self.has_room(page.len(), bytes)
-            && let Some(row) = if self.descending { rows.next_back() } else { rows.next() }
+            && let Some(row) = rows.next()
         {
             let (name, record) = decode(row)?;
             bytes += name.len() + record.value.len();

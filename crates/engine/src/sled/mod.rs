@@ -17,6 +17,7 @@
 //!   opening.
 //! - `apply_batch` blocks all readers until it is done. A writer without pauses would get the lock again before they
 //!   wake up. So each call ends by letting the waiting readers go first ([`fair_rwlock`]).
+//! - Backward iteration panics on some keys. [`descending`] does without it.
 //! - Closing a store syncs its file, and panics if that fails.
 //! - `Config::mode` has no effect.
 //!
@@ -38,6 +39,7 @@
 //! A call with 500 changes blocks readers for 7–20 ms, one with 50 changes for up to 2 ms. After rewriting 20,000 keys
 //! two million times, the file has 45 MiB.
 
+mod descending;
 mod directory;
 mod durability;
 mod durable_marker;
@@ -63,8 +65,9 @@ use crate::selection::Selection;
 use crate::store_directory::Contents;
 use crate::store_failure::{StoreFailure, write_panicked};
 use crate::{ApplyBatch, Disk, Engine, EngineError, EngineOptions, Keyspace, Statistics, VerifyStep, rebuild};
-use ::sled::Db;
+use ::sled::{Db, IVec};
 use bytes::Bytes;
+use descending::Descending;
 use directory::Directory;
 use durability::Durability;
 use durable_marker::MarkerFile;
@@ -75,6 +78,7 @@ use layout::{StoredRecord, StoredValue};
 use recovery::open_sled;
 use std::fmt;
 use std::fs::File;
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLockReadGuard};
 use types::{EntryId, Record, RecordKey, RecordKind, Seq};
@@ -207,7 +211,7 @@ impl SledEngine {
         let Some(bounds) = selection.stored_bounds(&layout::records_prefix(keyspace, kind)) else {
             return Ok(Vec::new());
         };
-        selection.page(self.db.range(bounds), |item| {
+        let decode = |item: ::sled::Result<(IVec, IVec)>| {
             let (stored_key, stored) = item.map_err(|error| self.read_error(keyspace, error))?;
             let name = layout::record_name(&stored_key);
             let decoded = StoredRecord::decode(&stored_key, &stored)
@@ -217,7 +221,15 @@ impl SledEngine {
                 false => self.record(keyspace, (kind, name), &decoded)?,
             };
             Ok((Bytes::copy_from_slice(name), record))
-        })
+        };
+        if !selection.descending {
+            return selection.first_page(self.db.range(bounds), decode);
+        }
+        let (Bound::Included(start), Bound::Excluded(end)) = bounds else {
+            unreachable!("the prefix of a record is not all 0xFF, so it has an end")
+        };
+        let read = |from: &[u8], end: &[u8], rows_max| self.db.range(from..end).take(rows_max).collect();
+        selection.first_page(Descending::new(start, end, read), decode)
     }
 
     fn record(

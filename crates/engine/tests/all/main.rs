@@ -6,6 +6,7 @@
 #[macro_use]
 mod support;
 
+mod binary_keys;
 mod cache;
 mod compaction;
 mod conformance;
