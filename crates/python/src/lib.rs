@@ -13,6 +13,7 @@ mod call;
 mod connection;
 mod errors;
 mod lease;
+mod panics;
 mod scan;
 mod transaction;
 mod unforked;
@@ -32,4 +33,10 @@ mod _native {
     use crate::transaction::Run;
     #[pymodule_export]
     use crate::watch::Watch;
+    use pyo3::prelude::*;
+
+    #[pymodule_init]
+    fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
+        crate::panics::hide_messages(module.py())
+    }
 }

@@ -124,3 +124,14 @@ def test_greenlets_run_while_one_waits(cluster, key):
                 next(watch)
     """)
     assert script.communicate(timeout=60) == ("[1, 2, 3, 4, 5] None\n", "")
+
+
+def test_a_traceback_does_not_show_the_message_of_a_panic(cluster):
+    script = cluster.script("""
+        import traceback
+        [panic] = [kind for kind in BaseException.__subclasses__() if kind.__name__ == "PanicException"]
+        error = panic("a stored value")
+        print(repr(error), *traceback.format_exception(error))
+    """)
+    output, _ = script.communicate()
+    assert "has met a bug" in output and "a stored value" not in output

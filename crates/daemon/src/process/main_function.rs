@@ -28,8 +28,7 @@ where
     F: Future<Output = Result<Exit, Failure>>,
 {
     std::panic::set_hook(Box::new(move |panic| {
-        let place = panic.location().map(|l| format!(" at {}:{}", l.file(), l.line())).unwrap_or_default();
-        print_error(program, &format!("internal error{place}: {}; please report this bug", panic_text(panic)));
+        print_error(program, &wire::panic_text(panic));
         std::process::exit(i32::from(Exit::Bug.code()));
     }));
     let mut builder = match worker_threads {
@@ -59,15 +58,42 @@ where
     exit.into()
 }
 
-fn panic_text<'a>(panic: &'a std::panic::PanicHookInfo<'_>) -> &'a str {
-    let payload = panic.payload();
-    payload
-        .downcast_ref::<&str>()
-        .copied()
-        .or(payload.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("a panic")
-}
-
 fn print_error(program: &str, message: &str) {
     logging::finish(&format!("{program}: {}\n", escape_line(&one_line(message))));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    /// Guards against stored data in the text of a panic, and against a text that doesn't say where the bug is.
+    #[test]
+    fn a_panic_shows_its_place_but_no_data() {
+        const KIND: &str = "KIND_OF_PANIC";
+        if let Ok(kind) = std::env::var(KIND) {
+            let value = String::from("sécret");
+            let fail = move || match kind.as_str() {
+                "formatted" => panic!("cannot find {value}"),
+                "library" => drop(value.split_at(2).0.to_owned()),
+                _ => panic!("a constant text"),
+            };
+            main_on("program", Some(1), async {
+                let _never_returns = std::thread::spawn(fail).join();
+                Ok(Exit::Usage)
+            });
+            return;
+        }
+        for (kind, expected) in
+            [("formatted", "main_function.rs:"), ("library", ".rs:"), ("constant", "a constant text")]
+        {
+            let mut child = Command::new(std::env::current_exe().unwrap());
+            let output =
+                child.args(["a_panic_shows_its_place_but_no_data", "--nocapture"]).env(KIND, kind).output().unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert!(text.contains("program: internal error at ") && text.contains(expected), "{text}");
+            assert!(!text.contains("cret") && !text.contains('é'), "{text}");
+            assert_eq!(output.status.code(), Some(Exit::Bug.code().into()));
+        }
+    }
 }
