@@ -33,7 +33,7 @@ pub use error::Error;
 pub use exit::{Exit, Failure};
 pub use network::drained_body::DrainedBody;
 pub use network::examiner::Examiner;
-pub use network::{admin, browser_guard, connections, listen, relay};
+pub use network::{admin, browser_guard, connections, listen, read_ahead, relay};
 pub use observation::process_metrics::{render as process_metrics, resident_bytes};
 pub use observation::{durations, logging, traces};
 pub use process::agreed_clock::AgreedClock;

@@ -20,6 +20,9 @@ pub const SILENCE_MAX: Duration = KEEP_ALIVE_INTERVAL.saturating_add(KEEP_ALIVE_
 /// client for a while has to keep as much, for each connection.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// A client chooses its streams, so their windows bound its memory. This window only raises h2's limit on small unread frames, which
+/// is half of it, at up to 256 bytes for each. So a stream that is not read stops, instead of closing its connection.
+const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// Calls and streams at a time on one connection. A client has one stream per node, and one per watch.
 pub const STREAMS_MAX: u32 = 256;
@@ -39,7 +42,7 @@ pub fn endpoint(address: &str) -> Result<Endpoint, String> {
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_connection_window_size(CLIENT_CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX))
 }
 
@@ -143,5 +146,36 @@ mod tests {
         assert_eq!(root_cause(&refused), "connection refused");
         assert_eq!(status_text(&Status::unavailable("gone\nmore")), "gone");
         assert_eq!(status_text(&Status::unavailable("")), Status::unavailable("").code().description());
+    }
+
+    /// Guards against a connection that is closed because its client pauses, while a stream brings many small messages.
+    #[tokio::test]
+    async fn a_stream_of_small_messages_can_stay_unread() {
+        use tonic::codegen::{Body, Service, http};
+        const COUNT: usize = 20_000;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut channel = endpoint(&listener.local_addr().unwrap().to_string()).unwrap().connect_lazy();
+        tokio::spawn(async move {
+            let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+            while let Some(Ok((_, mut respond))) = connection.accept().await {
+                let mut stream = respond.send_response(http::Response::new(()), false).unwrap();
+                (1..=COUNT).for_each(|number| stream.send_data(vec![0; 10].into(), number == COUNT).unwrap());
+            }
+        });
+        let mut call = async || {
+            std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
+            channel.call(http::Request::new(tonic::body::Body::empty())).await.unwrap().into_body()
+        };
+        // The streams take turns, so all of the first has arrived when the second ends.
+        let (paused, other) = (call().await, call().await);
+        for mut body in [other, paused] {
+            let mut bytes = 0;
+            while let Some(frame) =
+                std::future::poll_fn(|context| std::pin::Pin::new(&mut body).poll_frame(context)).await
+            {
+                bytes += frame.unwrap().into_data().unwrap().len();
+            }
+            assert_eq!(bytes, 10 * COUNT);
+        }
     }
 }

@@ -8,6 +8,7 @@
 use crate::network::bounded_stream::BoundedStream;
 use crate::network::places::{Places, open_connections};
 use crate::network::plain_refusal;
+use crate::network::read_ahead::Paced;
 use crate::observation::audit::AuditLog;
 use futures::future::BoxFuture;
 use futures::stream;
@@ -119,7 +120,7 @@ pub struct Connection {
 enum State {
     /// The client has to begin, and may have to show a certificate.
     Opening(BoxFuture<'static, io::Result<tls::Stream<BoundedStream>>>),
-    Open(tls::Stream<BoundedStream>),
+    Open(Paced<tls::Stream<BoundedStream>>),
     Failed,
 }
 
@@ -144,7 +145,7 @@ impl Connection {
         }
         let stream = credentials.plain(stream);
         handle.set_peer(stream.peer().clone());
-        Connection { state: State::Open(stream), handle, unread: None }
+        Connection { state: State::Open(handle.read_ahead().pace(stream)), handle, unread: None }
     }
 
     /// Waits for the first byte that the client sends. It stays unread.
@@ -157,12 +158,12 @@ impl Connection {
         Ok(byte)
     }
 
-    fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut tls::Stream<BoundedStream>>>> {
+    fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<&mut Paced<tls::Stream<BoundedStream>>>> {
         if let State::Opening(opening) = &mut self.state {
             match ready!(opening.as_mut().poll(context)) {
                 Ok(stream) => {
                     self.handle.set_peer(stream.peer().clone());
-                    self.state = State::Open(stream);
+                    self.state = State::Open(self.handle.read_ahead().pace(stream));
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a client was refused");
@@ -173,7 +174,7 @@ impl Connection {
             }
         }
         match &mut self.state {
-            State::Open(stream) => Poll::Ready(Ok(Pin::new(stream))),
+            State::Open(stream) => Poll::Ready(Ok(stream)),
             State::Opening(_) | State::Failed => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
@@ -207,13 +208,13 @@ impl AsyncRead for Connection {
             buffer.put_slice(&[byte]);
             return Poll::Ready(Ok(()));
         }
-        ready!(self.poll_open(context))?.poll_read(context, buffer)
+        Pin::new(ready!(self.poll_open(context))?).poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_open(context))?.poll_write(context, bytes)
+        Pin::new(ready!(self.poll_open(context))?.get_mut()).poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -221,7 +222,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_open(context))?.poll_write_vectored(context, pieces)
+        Pin::new(ready!(self.poll_open(context))?.get_mut()).poll_write_vectored(context, pieces)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -232,14 +233,14 @@ impl AsyncWrite for Connection {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.state {
-            State::Open(stream) => Pin::new(stream).poll_flush(context),
+            State::Open(stream) => Pin::new(stream.get_mut()).poll_flush(context),
             State::Opening(_) | State::Failed => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.state {
-            State::Open(stream) => Pin::new(stream).poll_shutdown(context),
+            State::Open(stream) => Pin::new(stream.get_mut()).poll_shutdown(context),
             State::Opening(_) | State::Failed => Poll::Ready(Ok(())),
         }
     }

@@ -11,4 +11,5 @@ mod http_server;
 pub mod listen;
 mod places;
 pub(crate) mod plain_refusal;
+pub mod read_ahead;
 pub mod relay;

@@ -4,6 +4,7 @@
 //! While anonymous clients hold many places, only their connections are replaced. So a flood does not cost users their idle connections.
 //! While they hold few, any connection can be replaced, because each new client is an anonymous client until it has authenticated.
 
+use crate::network::read_ahead::ReadAhead;
 use futures::task::AtomicWaker;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -118,6 +119,7 @@ struct Shared {
     is_closed: AtomicBool,
     connection: AtomicWaker,
     arriving_bytes: AtomicUsize,
+    read_ahead: ReadAhead,
     meter: Meter,
     is_watched: AtomicBool,
     /// Where the other side is, and who it is. The latter is unknown until the connection is open.
@@ -134,6 +136,7 @@ impl ConnectionHandle {
             is_closed: AtomicBool::new(false),
             connection: AtomicWaker::new(),
             arriving_bytes: AtomicUsize::new(0),
+            read_ahead: ReadAhead::default(),
             meter: Meter::default(),
             is_watched: AtomicBool::new(false),
             address: OnceLock::new(),
@@ -145,6 +148,10 @@ impl ConnectionHandle {
     pub fn close(&self) {
         self.0.is_closed.store(true, Ordering::Release);
         self.0.connection.wake();
+    }
+
+    pub(crate) fn read_ahead(&self) -> &ReadAhead {
+        &self.0.read_ahead
     }
 
     /// Counts all bytes that arrive.

@@ -4,7 +4,8 @@
 //! finish none. So all unfinished messages of the process share a fixed amount of memory, of which one connection gets a
 //! part. Messages that arrive in one piece, as most do, are never affected.
 //!
-//! On their way in, messages also pass the checks in `message_limits`.
+//! On their way in, messages also pass the checks in `message_limits`. Small ones that wait for a busy service are
+//! [read ahead](crate::read_ahead).
 
 use crate::network::connections::ConnectionHandle;
 use crate::security::message_limits::{MessageLimits, Piece};
@@ -54,7 +55,10 @@ impl<S: Service<http::Request<Body>>> Service<http::Request<Body>> for BoundedRe
         let connection = request.extensions().get::<ConnectionHandle>().cloned();
         let limits = MessageLimits::of(&request);
         self.0.call(match connection {
-            Some(connection) => request.map(|body| Body::new(ArrivingMessages::new(body, connection, limits))),
+            Some(connection) => request.map(|body| {
+                let body = Body::new(connection.read_ahead().buffer(body));
+                Body::new(ArrivingMessages::new(body, connection, limits))
+            }),
             None => request,
         })
     }
@@ -179,6 +183,12 @@ impl http_body::Body for ArrivingMessages {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::connections::accept_grpc;
+    use crate::gate::AuditLog;
+    use std::convert::Infallible;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::sync::mpsc;
 
     /// Guards against a count that is wrong where messages and their pieces don't match.
     #[test]
@@ -195,5 +205,51 @@ mod tests {
             assert_eq!((unfinished.header_bytes, unfinished.content_bytes), (0, 0), "pieces of {piece_bytes}");
             assert!(highest < 300 && (piece_bytes > 100 || highest >= 200), "{highest} in pieces of {piece_bytes}");
         }
+    }
+
+    /// Guards against a connection that is closed because many small messages wait for its service.
+    #[tokio::test]
+    async fn small_messages_can_wait_for_a_busy_service() {
+        const DATA: u8 = 0;
+        const HEADERS: u8 = 1;
+        const SETTINGS: u8 = 4;
+        const PING: u8 = 6;
+        const WINDOW_UPDATE: u8 = 8;
+        let frame = |kind: u8, flags: u8, stream: u8, data: &[u8]| {
+            [&(data.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], data].concat()
+        };
+        let await_frame = async |socket: &mut TcpStream, kind: u8, flags: u8| loop {
+            let mut header = [0; 9];
+            socket.read_exact(&mut header).await.expect("the connection stays open");
+            socket.read_exact(&mut vec![0; header[2].into()]).await.unwrap();
+            if header[3..5] == [kind, flags] {
+                return;
+            }
+        };
+        let (bodies, mut unread) = mpsc::unbounded_channel();
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            bodies.send(request.into_body()).unwrap();
+            std::future::pending::<Result<http::Response<Body>, Infallible>>()
+        });
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let accepted = accept_grpc(listener, tls::Credentials::default(), AuditLog::default());
+        tokio::spawn(wire::connection::server().serve_with_incoming(BoundedRequests(service), accepted));
+        socket
+            .write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(SETTINGS, 0, 0, &[])[..]].concat())
+            .await
+            .unwrap();
+        await_frame(&mut socket, WINDOW_UPDATE, 0).await;
+
+        let messages: Vec<_> =
+            (0..30_000_u32).map(|number| [&[0, 0, 0, 0, 4][..], &number.to_be_bytes()].concat()).collect();
+        // The headers are POST, http and /, from HPACK's static table.
+        let mut burst = [frame(SETTINGS, 1, 0, &[]), frame(HEADERS, 4, 1, &[0x83, 0x86, 0x84])].concat();
+        burst.extend(messages.iter().flat_map(|message| frame(DATA, 0, 1, message)));
+        burst.extend([frame(DATA, 1, 1, &[]), frame(PING, 0, 0, &[0; 8])].concat());
+        socket.write_all(&burst).await.unwrap();
+        await_frame(&mut socket, PING, 1).await;
+        let body = axum::body::Body::new(unread.recv().await.unwrap());
+        assert!(axum::body::to_bytes(body, usize::MAX).await.unwrap() == messages.concat());
     }
 }

@@ -74,7 +74,7 @@ impl Batches {
     /// The node may send `window_bytes` before the client takes them.
     pub(super) async fn open(ways: &Arc<Ways>, address: &str, window_bytes: u32, call: Call) -> Result<Batches, End> {
         let endpoint = endpoint(address).map_err(End::broken)?;
-        let endpoint = endpoint.initial_stream_window_size(window_bytes).initial_connection_window_size(window_bytes);
+        let endpoint = endpoint.initial_stream_window_size(window_bytes);
         let (line, silence_max, began) = (Line::default(), ways.stretch(WATCH_SILENCE_MAX), Instant::now());
         // The search for a way counts as silence, because the watch misses changes meanwhile.
         let call = async {

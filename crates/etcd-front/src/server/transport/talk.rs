@@ -6,6 +6,7 @@ use super::json;
 use crate::refusal::Refusal;
 use crate::server::services::connection::Connection;
 use crate::server::services::service::Service;
+use daemon::read_ahead::ReadAhead;
 use http_body_util::Either;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -59,15 +60,19 @@ pub(crate) async fn turn_away(socket: impl Socket, refusal: &Refusal, is_ready: 
 pub(crate) async fn talk(socket: impl Socket, service: Arc<Service>, connection: Connection) {
     let connection = Arc::new(connection);
     let has_asked = AtomicBool::new(false);
-    let answer = service_fn(|request| {
+    let read_ahead = ReadAhead::default();
+    let answer = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
         has_asked.store(true, Ordering::Relaxed);
         let service = service.clone();
         let connection = connection.clone();
+        let request = match grpc::is_grpc(request.headers()) {
+            true => Either::Left(request.map(|body| read_ahead.buffer(body))),
+            false => Either::Right(request),
+        };
         async move {
-            let response = if grpc::is_grpc(request.headers()) {
-                grpc::serve(service, connection, request).await
-            } else {
-                Box::pin(json::serve(service, connection, request)).await.map(Either::Left)
+            let response = match request {
+                Either::Left(call) => grpc::serve(service, connection, call).await,
+                Either::Right(request) => Box::pin(json::serve(service, connection, request)).await.map(Either::Left),
             };
             Ok::<_, Infallible>(response)
         }
@@ -77,7 +82,7 @@ pub(crate) async fn talk(socket: impl Socket, service: Arc<Service>, connection:
         !has_asked.load(Ordering::Relaxed)
     };
     let (reader, writer) = tokio::io::split(socket);
-    let socket = tokio::io::join(Renaming::new(reader), writer);
+    let socket = tokio::io::join(read_ahead.pace(Renaming::new(reader)), writer);
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
     let mut http2 = builder.http2();

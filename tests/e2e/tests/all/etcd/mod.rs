@@ -5,6 +5,7 @@ mod budgets;
 mod etcdctl;
 mod in_status;
 mod locks;
+mod many_leases;
 mod namespaces;
 mod outages;
 mod random_requests;
