@@ -47,6 +47,7 @@ pub(crate) fn result_of(step: &TransactionOperation, answer: Answer) -> Result<O
 }
 
 pub(crate) fn unexpected(answer: &Answer) -> Reply {
-    tracing::error!(?answer, "an answer does not fit its command");
+    // The answer itself may contain values.
+    tracing::error!(kind = ?std::mem::discriminant(answer), "an answer does not fit its command");
     Reply::error("UNKNOWN a node gave an answer of another kind; this is a bug")
 }

@@ -1,18 +1,26 @@
-//! Refuses commands that don't exist here, and counts them by name: the metrics show what people miss.
+//! Refuses commands that don't exist here, and counts those of Redis by name: the metrics show what people miss.
 
 use crate::arguments::Refusal;
 use bytes::Bytes;
 use metrics::counter;
-use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
-/// Only so many names are counted, because clients choose them.
-const NAMES_MAX: usize = 100;
-const NAME_BYTES_MAX: usize = 32;
+/// The commands of Redis that this port lacks. Only they become labels: any other word may be a password that was typed without `AUTH`.
+const NAMES: &str = "\
+    acl asking bgrewriteaof bgsave bitfield bitfield_ro bitop bitpos blmove blmpop blpop brpop brpoplpush bzmpop \
+    bzpopmax bzpopmin debug digest dump failover fcall fcall_ro function geoadd geodist geohash geopos georadius \
+    georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat hexpiretime \
+    hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hrandfield hsetex httl lastsave latency lcs \
+    lindex linsert llen lmove lmpop lolwut lpop lpos lpush lpushx lrange lrem lset ltrim memory migrate module \
+    monitor move msetex object pfadd pfcount pfmerge psync publish pubsub replconf replicaof restore role rpop \
+    rpoplpush rpush rpushx sadd save scard sdiff sdiffstore sentinel shutdown sinter sintercard sinterstore \
+    sismember slaveof slowlog smembers smismember smove sort sort_ro spop spublish srandmember srem sscan ssubscribe \
+    sunion sunionstore sunsubscribe swapdb sync waitaof xack xackdel xadd xautoclaim xclaim xdel xdelex xgroup xinfo \
+    xlen xpending xrange xread xreadgroup xrevrange xsetid xtrim zadd zcard zcount zdiff zdiffstore zincrby zinter \
+    zintercard zinterstore zlexcount zmpop zmscore zpopmax zpopmin zrandmember zrange zrangebylex zrangebyscore \
+    zrangestore zrank zrem zremrangebylex zremrangebyrank zremrangebyscore zrevrange zrevrangebylex zrevrangebyscore \
+    zrevrank zscan zscore zunion zunionstore";
 /// The most bytes of arguments that the reply repeats.
 const SHOWN_BYTES_MAX: usize = 128;
-
-static NAMES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// The error that clients know from Redis. `words` are not empty.
 pub(crate) fn refuse(words: &[Bytes]) -> Refusal {
@@ -29,18 +37,23 @@ pub(crate) fn refuse(words: &[Bytes]) -> Refusal {
     Refusal(format!("ERR unknown command '{}', with args beginning with: {shown}", name.escape_ascii()).into())
 }
 
-fn counted_name(name: &[u8]) -> String {
-    let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || b"._-".contains(byte);
-    let name = match std::str::from_utf8(name) {
-        Ok(name) if name.len() <= NAME_BYTES_MAX && name.bytes().all(|byte| is_word(&byte)) => {
-            name.to_ascii_lowercase()
+fn counted_name(word: &[u8]) -> &'static str {
+    NAMES.split(' ').find(|name| name.as_bytes().eq_ignore_ascii_case(word)).unwrap_or("other")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a typed password in `/metrics`, which needs no token.
+    #[test]
+    fn only_commands_of_redis_become_labels() {
+        assert_eq!(
+            ["GeoAdd", "acl", "ZUNIONSTORE"].map(|word| counted_name(word.as_bytes())),
+            ["geoadd", "acl", "zunionstore"]
+        );
+        for word in ["hunter2", "correct-horse-42", "geoadd2", "json.secret", ""] {
+            assert_eq!(counted_name(word.as_bytes()), "other");
         }
-        _ => return "other".to_owned(),
-    };
-    // Nothing that runs under the lock leaves the set half-changed.
-    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
-    if names.contains(&name) || names.len() < NAMES_MAX && names.insert(name.clone()) {
-        return name;
     }
-    "other".to_owned()
 }

@@ -77,6 +77,10 @@ impl Gate {
         !sender.is_tenant() && has_users && self.check_in_cluster(sender, needs).is_ok()
     }
 
+    pub(crate) fn cluster_has_user(&self, name: &str) -> bool {
+        self.cluster_users.known().is_ok_and(|users| users.get(name).is_some())
+    }
+
     /// For use while the front has no state. Only decides whether the sender may wait for one, or learn why there is none.
     pub(crate) fn check_without_state(&self, sender: &Sender, needs: &[Permission]) -> Result<(), Refusal> {
         match &sender.token {
@@ -139,7 +143,7 @@ impl Gate {
         self.logins.hash(&self.passwords, password).await
     }
 
-    /// Notes a denial in the audit log, and ignores other refusals. `tried` is the name in a login that has failed.
+    /// Notes a denial in the audit log, and ignores other refusals. `tried` is the user in a login that has failed.
     pub(crate) fn audit(&self, sender: &Sender, tried: Option<&str>, call: &str, refusal: &Refusal) {
         use Refusal::{AuthenticationFailed, InvalidAuthToken, PermissionDenied, UserEmpty};
         if !matches!(refusal, AuthenticationFailed | InvalidAuthToken | PermissionDenied | UserEmpty) {

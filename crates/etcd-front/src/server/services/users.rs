@@ -10,8 +10,14 @@ use bytes::Bytes;
 impl Service {
     pub(super) async fn authenticate(&self, call: &Call, request: AuthenticateRequest) -> Result<Encoded, Refusal> {
         let AuthenticateRequest { name, password } = request;
-        let audit = |why: &Refusal| self.gate.audit(&call.sender, Some(&name), "Authenticate", why);
+        let audit = |why: &Refusal| self.gate.audit(&call.sender, self.known_name(&name), "Authenticate", why);
         self.log_in(call, &name, password).await.inspect_err(audit)
+    }
+
+    /// Only the name of a user may be logged. Any other word may be a password that was typed into the wrong field.
+    fn known_name<'a>(&self, name: &'a str) -> Option<&'a str> {
+        let is_own_user = self.namespace.published().is_ok_and(|at| at.state.accounts.users.get(name).is_some());
+        (is_own_user || self.gate.cluster_has_user(name)).then_some(name)
     }
 
     async fn log_in(&self, call: &Call, name: &str, password: String) -> Result<Encoded, Refusal> {
