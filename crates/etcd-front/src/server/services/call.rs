@@ -91,7 +91,7 @@ pub(crate) const WATCH: &[Permission] = &[Permission::Read, Permission::Watch];
 const QUEUE_UP: &[Permission] = &[Permission::Read, Permission::Write, Permission::Watch];
 
 /// Each method with its gRPC name, its JSON route if it has one, and the permissions that it needs at least. Patroni may
-/// list the members before it authenticates.
+/// list the members before it authenticates. `Alarm` checks its sender itself.
 pub(crate) const METHODS: [(Method, &str, &str, &[Permission]); 43] = [
     (Method::Range, "KV/Range", "kv/range", READ),
     (Method::RangeStream, "KV/RangeStream", "", READ),
@@ -106,7 +106,7 @@ pub(crate) const METHODS: [(Method, &str, &str, &[Permission]); 43] = [
     (Method::LeaseTimeToLive, "Lease/LeaseTimeToLive", "lease/timetolive", READ),
     (Method::LeaseLeases, "Lease/LeaseLeases", "lease/leases", READ),
     (Method::MemberList, "Cluster/MemberList", "cluster/member/list", &[]),
-    (Method::Alarm, "Maintenance/Alarm", "maintenance/alarm", READ),
+    (Method::Alarm, "Maintenance/Alarm", "maintenance/alarm", &[]),
     (Method::Status, "Maintenance/Status", "maintenance/status", READ),
     (Method::Snapshot, "Maintenance/Snapshot", "maintenance/snapshot", READ),
     (Method::Authenticate, "Auth/Authenticate", "auth/authenticate", &[]),

@@ -1,7 +1,7 @@
 //! Admits the calls of one namespace, applies its limits, and carries out the calls for keys, leases and the status.
 //! The other services are in the files beside this one.
 
-use super::call::{Call, Encoded, Incoming, Input, Method, Output, TERM, WRITE};
+use super::call::{Call, Encoded, Incoming, Input, Method, Output, READ, TERM, WRITE};
 use super::counters::{Counters, NamespaceMetrics};
 use super::pieces::Divisible;
 use crate::api::alarm_request::AlarmAction;
@@ -230,6 +230,8 @@ impl Service {
         let needs = call.method.needs();
         if call.method == Method::HealthWatch {
             return call.connection.admit_health_watch();
+        } else if call.method == Method::Alarm && self.check(call, READ).is_ok() {
+            return self.limits.call();
         } else if needs.is_empty() {
             return self.limits.anonymous();
         }
@@ -375,11 +377,19 @@ impl Service {
     }
 
     /// The only alarm says that the namespace is full. It ends by itself, so there is nothing to disarm.
+    ///
+    /// As in etcd, a client with valid credentials needs no permission to list the alarms. `etcdctl endpoint health` relies on that.
     async fn alarm(&self, call: &Call, request: AlarmRequest) -> Result<Encoded, Refusal> {
-        let snapshot = self.current(call).await?;
-        if request.action() != AlarmAction::Get {
-            self.rights(call, call.method.needs(), &snapshot)?.manage()?;
+        match self.check_with_newest_users(call, READ).await {
+            Ok(()) | Err(Refusal::PermissionDenied) => {}
+            Err(refusal) => return Err(refusal),
         }
+        let snapshot = self.namespace.current().await?;
+        let revision = match (self.rights(call, READ, &snapshot), request.action()) {
+            (Err(Refusal::PermissionDenied), AlarmAction::Get) => 0,
+            (rights, AlarmAction::Get) => rights.map(|_| snapshot.state.revision)?,
+            (rights, _) => rights?.manage().map(|()| snapshot.state.revision)?,
+        };
         if request.action() == AlarmAction::Activate {
             return Err(Refusal::Unimplemented("raising alarms".to_owned()));
         }
@@ -387,7 +397,7 @@ impl Service {
         let is_listed =
             snapshot.head.is_full() && request.action() == AlarmAction::Get && request.alarm() != AlarmType::Corrupt;
         let alarms = if is_listed { vec![alarm] } else { Vec::new() };
-        let response = AlarmResponse { header: header(snapshot.state.revision), alarms };
+        let response = AlarmResponse { header: header(revision), alarms };
         Ok(self.encode(call, response, snapshot.head.id).await)
     }
 

@@ -104,7 +104,16 @@ async fn users_decide_who_may_use_a_namespace() -> Result<()> {
         ("kv/range", &eve, key, "permission denied"),
         ("kv/range", "", key, "user name is empty"),
         ("kv/range", "guess", key, "invalid auth token"),
+        ("maintenance/alarm", &eve, "", ""),
+        ("maintenance/alarm", "", "", "user name is empty"),
+        ("maintenance/alarm", "guess", "", "invalid auth token"),
         ("auth/authenticate", "", &format!(r#"{{"name": "ann", "password": "{ann}"}}"#), ""),
+        (
+            "auth/authenticate",
+            "",
+            r#"{"name": "typed-password", "password": "ann"}"#,
+            "authentication failed, invalid user ID or password",
+        ),
         (
             "auth/authenticate",
             "",
@@ -127,8 +136,10 @@ async fn users_decide_who_may_use_a_namespace() -> Result<()> {
     await_condition("the audit logs have it", || {
         Ok(has_logged("v1", &["set namespace app, quota 2048 bytes", r#""who":"front""#, "done"])
             && has_logged("v1", &["Put in the etcd namespace app", r#""who":"bob""#, "denied"])
+            && has_logged("v1", &["Authenticate in the etcd namespace app", r#""who":"ann""#, "denied"])
             && has_logged("s1", &["belongs to an etcd namespace", r#""who":"ann""#, "denied"]))
     })?;
+    ensure!(!has_logged("v1", &["typed-password"]), "a word that names no user is logged");
     ensure!(!has_logged("s1", &["_etcd", "done"]), "commits are logged");
     ensure!(command(&leaders, "user remove ann").env("DHT_TOKEN", &root).output()?.status.success());
     eventually("ann is locked out", async || call("kv/range", &ann, key).await.is_ok_and(|error| !error.is_empty()))

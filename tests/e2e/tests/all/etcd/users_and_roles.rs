@@ -195,10 +195,14 @@ async fn a_common_name_is_a_user_and_a_change_counts_at_once() -> Result<()> {
         ann.renew(lease).await.map(drop),
         ann.kv().range_stream(all_keys()).await.map(drop),
         MaintenanceClient::new(ann.channel.clone()).alarm(disarm).await.map(drop),
+        MaintenanceClient::new(ghost.channel.clone()).alarm(disarm).await.map(drop),
         ann.leases().lease_time_to_live(LeaseTimeToLiveRequest { id: lease, keys: true }).await.map(drop),
     ] {
         ensure_refused(&refused, "permission denied")?;
     }
+    // `etcdctl endpoint health` needs this list.
+    let listed = MaintenanceClient::new(ghost.channel.clone()).alarm(AlarmRequest::default()).await?.into_inner();
+    ensure!(listed.alarms.is_empty() && listed.header.is_some_and(|header| header.revision == 0));
     let allowed = ann.put_for("a2", 900).await?;
     let renewals = futures::stream::iter([lease, allowed, lease].map(|id| LeaseKeepAliveRequest { id }));
     let answers = ann.leases().lease_keep_alive(renewals).await?.into_inner();
