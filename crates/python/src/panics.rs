@@ -7,7 +7,7 @@ use std::io::Write;
 /// The extension has its own copy of Rust's standard library and of [`PanicException`], so other extensions are not affected.
 pub(crate) fn hide_messages(python: Python<'_>) -> PyResult<()> {
     std::panic::set_hook(Box::new(|panic| {
-        let _nowhere_to_report = writeln!(std::io::stderr(), "ringleader: {}", wire::panic_text(panic));
+        let _nowhere_to_report = writeln!(std::io::stderr(), "ringleader: {}", types::panic_text(panic));
     }));
     // On a thread of the interpreter, a panic also becomes this exception, which has the message.
     let (exception, text) = (python.get_type::<PanicException>(), wrap_pyfunction!(exception_text, python)?);

@@ -46,6 +46,7 @@ pub mod log_mark;
 pub mod namespaces;
 pub mod operation;
 pub mod page;
+mod panic_text;
 pub mod placement;
 pub mod position;
 pub mod protocol_level;
@@ -80,6 +81,7 @@ pub use ids::{
 pub use log_mark::LogMark;
 pub use operation::{Configure, Operation};
 pub use page::{Page, PageItem, PageQuery};
+pub use panic_text::panic_text;
 pub use position::{PartitionCount, Position};
 pub use protocol_level::ProtocolLevel;
 pub use range::{KeyRange, ListedRange, RangePart, RangePurpose, RangeQuery};

@@ -28,7 +28,7 @@ where
     F: Future<Output = Result<Exit, Failure>>,
 {
     std::panic::set_hook(Box::new(move |panic| {
-        print_error(program, &wire::panic_text(panic));
+        print_error(program, &types::panic_text(panic));
         std::process::exit(i32::from(Exit::Bug.code()));
     }));
     let mut builder = match worker_threads {
