@@ -2,11 +2,13 @@
 
 use crate::routing::admission::{AcceptedNode, Admission};
 use crate::store::scrub::record::{Repair, ScrubRecord};
+use daemon::gate::Principal;
 use futures::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 use types::NodeId;
+use types::access::Action;
 use wire::v1;
 use wire::v1::verification_server::Verification;
 
@@ -31,6 +33,7 @@ impl Verification for VerificationService {
     type VerifyStream = BoxStream<'static, Result<v1::VerifyProgress, Status>>;
 
     async fn verify(&self, request: Request<v1::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
+        let mut principal = Principal::of(&request)?;
         let v1::VerifyRequest { node: expected, bytes_per_second, pass } = request.into_inner();
         let node = self.node(NodeId(expected))?;
         if bytes_per_second != 0 && bytes_per_second < crate::basics::config::VERIFY_BYTES_PER_SECOND_MIN {
@@ -45,7 +48,11 @@ impl Verification for VerificationService {
         // The stream ends when the node stops, so that the caller learns the outcome of a rebuild only after the restart.
         let admission = self.0.clone();
         let ticks = ticks.take_while(move |()| std::future::ready(!admission.is_stopping()));
-        Ok(Response::new(ticks.map(move |()| Ok(progress(&scrub.record(), pass, total_bytes))).boxed()))
+        let reports = ticks.map(move |()| {
+            principal.check(&Action::Operate).map_err(|denied| Status::permission_denied(denied.to_string()))?;
+            Ok(progress(&scrub.record(), pass, total_bytes))
+        });
+        Ok(Response::new(reports.boxed()))
     }
 
     async fn compact(&self, request: Request<v1::CompactRequest>) -> Result<Response<v1::CompactReply>, Status> {

@@ -14,6 +14,7 @@ mod peer_certificates;
 mod permissions;
 mod receipts;
 mod redis;
+mod revocations;
 mod stale_copies;
 mod start;
 mod state_store;

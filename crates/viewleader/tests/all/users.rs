@@ -225,6 +225,43 @@ async fn only_operators_give_orders_and_each_is_logged() {
     assert!(operate(&cluster.members[leader], &as_user(2), &Operation::PauseMoves).await.is_err());
 }
 
+/// Guards against a stream that outlives its user, because another request was checked at the moment of the change.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn busy_streams_end_with_their_user() {
+    let cluster = Cluster::started(1);
+    let member = &cluster.members[cluster.leader().await];
+    add(member, &Sender::Unnamed, "root", &["operate"], 1).await;
+    add(member, &as_user(1), "ann", &["lock"], 2).await;
+    let address = format!("http://{}", member.config.advertise);
+    let channel = tonic::transport::Channel::from_shared(address).unwrap().connect_lazy();
+    let mut observers = Vec::new();
+    for _ in 0..8 {
+        let numbered = |number, request| v1::CoordinationRequest { number, request: Some(request) };
+        let list = move |number| numbered(number, Request::ListLocks(v1::ListLocks { name: "other".into() }));
+        let (requests, sent) = futures::channel::mpsc::unbounded();
+        requests.unbounded_send(numbered(1, Request::Observe(v1::ObserveLock { name: "jobs".into() }))).unwrap();
+        let mut client = CoordinationClient::new(channel.clone());
+        let mut replies = client.coordinate(signed(&as_user(2), sent)).await.unwrap().into_inner();
+        assert!(matches!(replies.message().await.unwrap().unwrap().reply, Some(Reply::Observed(_))));
+        (2..20).for_each(|number| requests.unbounded_send(list(number)).unwrap());
+        observers.push(tokio::spawn(async move {
+            for number in 20.. {
+                let Ok(Some(_)) = replies.message().await else { return };
+                let _ended = requests.unbounded_send(list(number));
+            }
+        }));
+    }
+    let watch = signed(&as_user(2), v1::WatchViewRequest::default());
+    let mut views = LeadersClient::new(channel).watch_view(watch).await.unwrap().into_inner();
+
+    operate(member, &as_user(1), &Operation::ChangeUser(UserChange::Remove { name: "ann".into() })).await.unwrap();
+    for observer in observers {
+        soon("the end of an observer", observer).await.unwrap();
+    }
+    add(member, &as_user(1), "bob", &["lock"], 3).await;
+    while let Ok(Some(_)) = soon("the end of the views", views.message()).await {}
+}
+
 /// Guards against a removed operator whose open page goes on showing the cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_ends_with_its_permission() {

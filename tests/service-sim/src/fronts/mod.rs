@@ -22,6 +22,8 @@ mod races;
 mod registers;
 #[cfg(test)]
 mod reused_versions;
+#[cfg(test)]
+mod revocations;
 mod session;
 mod stage;
 mod truth;

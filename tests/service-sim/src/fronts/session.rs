@@ -86,7 +86,11 @@ fn grpc_request(method: &str, token: Option<&str>, messages: &[impl Message]) ->
         body.put_u32(message.encoded_len() as u32);
         message.encode(&mut body).expect("the buffer grows");
     }
-    let package = if method.starts_with("Lock/") { "v3lockpb" } else { "etcdserverpb" };
+    let package = match method.split_once('/') {
+        Some(("Lock", _)) => "v3lockpb",
+        Some(("Election", _)) => "v3electionpb",
+        _ => "etcdserverpb",
+    };
     let request = Request::post(format!("/{package}.{method}")).header("token", token.unwrap_or_default());
     request.body(Full::new(body.freeze())).expect("the path and the token are plain text")
 }

@@ -31,6 +31,9 @@ pub struct Principal {
     token: Option<Token>,
     from: Option<IpAddr>,
     identity: Identity,
+    /// P87 (no check hides a change): `identity` has changed, and [`Principal::changed`] has not said so yet. Only that call
+    /// clears it.
+    has_news: bool,
     audit: AuditLog,
 }
 
@@ -45,6 +48,11 @@ impl Gate {
         if cluster != ClusterId::NONE {
             self.cluster.get_or_init(|| cluster);
         }
+    }
+
+    /// [`ClusterId::NONE`] until the server knows its cluster.
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster.get().copied().unwrap_or(ClusterId::NONE)
     }
 
     pub(super) fn check_cluster(&self, headers: &HeaderMap) -> Result<(), Status> {
@@ -95,10 +103,11 @@ impl Gate {
             token: None,
             from,
             identity: Identity::Unlimited,
+            has_news: false,
             audit: self.audit.clone(),
         };
         principal.look_up();
-        principal
+        Principal { has_news: false, ..principal }
     }
 
     /// Checks whether the principal may make the call with this path, and returns what the call needs.
@@ -223,7 +232,7 @@ impl Principal {
         };
         let mut other = Principal { connection, token, ..self.clone() };
         other.look_up();
-        Ok(other)
+        Ok(Principal { has_news: false, ..other })
     }
 
     /// How a request that is passed on shows that it is this principal's.
@@ -260,28 +269,22 @@ impl Principal {
         }
     }
 
-    /// Resolves when the principal may do other things than before.
+    /// Resolves when the principal's permissions have changed since this call last resolved, also if a check has noticed that
+    /// first. It can be cancelled at any time.
     pub async fn changed(&mut self) {
-        loop {
+        while !std::mem::take(&mut self.has_news) {
             // An error means that the server is stopping.
             if self.users.changed().await.is_err() {
                 return std::future::pending().await;
             }
-            let before = self.identity.clone();
             self.look_up();
-            if self.identity != before {
-                return;
-            }
         }
     }
 
     /// Resolves when the principal may no longer do this.
     pub async fn until_denied(&mut self, action: &Action<'_>) {
-        loop {
+        while self.check(action).is_ok() {
             self.changed().await;
-            if self.check(action).is_err() {
-                return;
-            }
         }
     }
 
@@ -326,13 +329,16 @@ impl Principal {
     }
 
     fn look_up(&mut self) {
-        self.identity = Identity::of(&self.users.borrow_and_update(), &self.connection, self.token.as_ref());
+        let identity = Identity::of(&self.users.borrow_and_update(), &self.connection, self.token.as_ref());
+        self.has_news |= identity != self.identity;
+        self.identity = identity;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use types::NodeId;
     use types::access::UserChange;
 
@@ -427,6 +433,50 @@ mod tests {
         assert_eq!(ann.check(&Action::Read(b"app/x")), Err(Denied::UnknownToken));
         waiting.changed().await;
         assert!(waiting.is_unknown());
+    }
+
+    /// Guards against a stream that never hears of a revocation, because a request on it was checked at that moment.
+    #[test]
+    fn no_check_hides_a_change() {
+        const READ: Action<'static> = Action::Read(b"app/x");
+        let checks: [fn(&mut Principal); 6] = [
+            |it| assert!(it.check(&READ).is_err()),
+            |it| assert!(it.check_user().is_err()),
+            |it| assert!(!it.may_see(&READ)),
+            |it| assert!(!it.is_unlimited()),
+            |it| drop(it.owner()),
+            Principal::follow_changes,
+        ];
+        for check in checks {
+            let (users, gate) = with_ann();
+            let mut ann = principal(&gate, Caller::User("ann".into()), &[]).unwrap();
+            assert!(ann.changed().now_or_never().is_none());
+            users.send_modify(|users| {
+                Arc::make_mut(users).change(&UserChange::Remove { name: "ann".into() }).unwrap();
+            });
+            check(&mut ann);
+            assert!(ann.clone().until_denied(&READ).now_or_never().is_some());
+            assert!(ann.changed().now_or_never().is_some());
+            assert!(ann.changed().now_or_never().is_none(), "each change is reported once");
+        }
+    }
+
+    /// Guards against a watch that stays open because its permission came and went between two waits.
+    #[test]
+    fn a_change_that_was_undone_is_reported() {
+        let (users, gate) = with_ann();
+        let mut ann = principal(&gate, Caller::User("ann".into()), &[]).unwrap();
+        let change = |change| {
+            users.send_modify(|users| {
+                Arc::make_mut(users).change(&change).unwrap();
+            });
+        };
+        change(UserChange::Allow { name: "root".into(), permissions: "read".parse().unwrap() });
+        assert!(ann.changed().now_or_never().is_none(), "another user has changed");
+        change(UserChange::Allow { name: "ann".into(), permissions: "watch".parse().unwrap() });
+        assert_eq!(ann.check(&Action::Watch(b"x")), Ok(()));
+        change(UserChange::Deny { name: "ann".into(), permissions: "watch".parse().unwrap() });
+        assert!(ann.changed().now_or_never().is_some());
     }
 
     /// Guards against an anonymous client who gets into an encrypted cluster without users by marking a request as forwarded.

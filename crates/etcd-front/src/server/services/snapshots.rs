@@ -27,6 +27,10 @@ impl Service {
             let call = call.clone();
             async move {
                 service.wait_for_rates().await?;
+                match service.namespace.published() {
+                    Ok(newest) => service.rights(&call, call.method.needs(), &newest)?.manage()?,
+                    Err(_) => service.check(&call, call.method.needs())?,
+                }
                 Ok(service.encode(&call, response, namespace_id).await)
             }
         };

@@ -97,8 +97,6 @@ impl CoordinationService {
         let mut open: FuturesUnordered<BoxFuture<'static, u64>> = FuturesUnordered::new();
         // These wait beside the open requests. If the loop waited for one, it would wait behind answers that only it can send.
         let mut refusals = FuturesUnordered::new();
-        // A separate clone sees each change of the user, also those that `principal` has already noticed during a check.
-        let mut user = principal.clone();
         // The cancellation token of each open request, by its number.
         let mut cancels: HashMap<u64, CancellationToken> = HashMap::new();
         loop {
@@ -111,7 +109,7 @@ impl CoordinationService {
                 () = leader.ended.cancelled() => return self.not_leader(out),
                 () = self.leaders.stopping.cancelled() => return self.not_leader(out),
                 // The user has changed. The client reconnects and repeats its open requests, and each is checked again.
-                () = user.changed() => return self.not_leader(out),
+                () = principal.changed() => return self.not_leader(out),
                 Some(number) = open.next(), if !open.is_empty() => {
                     cancels.remove(&number);
                     continue;
