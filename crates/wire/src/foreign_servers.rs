@@ -26,6 +26,11 @@ pub fn for_cluster<T>(cluster: ClusterId, mut request: Request<T>) -> Request<T>
     request
 }
 
+/// Whether a call is meant for one cluster only.
+pub fn names_a_cluster<T>(request: &Request<T>) -> bool {
+    request.metadata().contains_key(HEADER)
+}
+
 /// Checks that a call is meant for the server's cluster.
 ///
 /// # Errors

@@ -70,7 +70,7 @@ impl Link {
         tokio::spawn(suspect_until(answered, routes.clone(), address.to_owned()));
         let opening = async {
             let Some(relay) = relay else { return direct.await.map(Either::Left) };
-            let tunnel = timeout(TUNNEL_MAX, tunnel::open(relay.channel, address).boxed()).await??;
+            let tunnel = timeout(TUNNEL_MAX, tunnel::open(relay, address).boxed()).await??;
             Ok(Link::over(tunnel).io)
         };
         let suspect_unless_refused = |error: &io::Error| {

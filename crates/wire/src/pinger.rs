@@ -5,6 +5,7 @@
 
 use crate::Connector;
 use crate::connection::{endpoint, is_refused, root_cause, status_text};
+use crate::foreign_servers::for_cluster;
 use crate::v1::relay_client::RelayClient;
 use crate::v1::{RelayPing, RelayTarget};
 use futures::FutureExt;
@@ -14,7 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tls::Identity;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
+use types::ClusterId;
 
 /// A connection is given up at this age. A healthy cluster then has none.
 const AGE_MAX: Duration = Duration::from_secs(30);
@@ -54,10 +56,11 @@ impl Pinger {
     /// Set a time limit around it.
     ///
     /// # Errors
-    /// Unless a server of the cluster answers.
-    pub fn ping<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), PingFailure>> {
+    /// Unless a server of `cluster` answers.
+    pub fn ping<'a>(&'a self, cluster: ClusterId, address: &'a str) -> BoxFuture<'a, Result<(), PingFailure>> {
         Box::pin(async move {
-            RelayClient::new(self.connection(address).await?).ping(RelayPing {}).await?;
+            let ping = for_cluster(cluster, Request::new(RelayPing {}));
+            RelayClient::new(self.connection(address).await?).ping(ping).await?;
             Ok(())
         })
     }
@@ -65,10 +68,16 @@ impl Pinger {
     /// Lets the server at `relay` ping the one at `target`. Set a time limit around it.
     ///
     /// # Errors
-    /// Unless both answer.
-    pub fn ping_through<'a>(&'a self, relay: &'a str, target: &'a str) -> BoxFuture<'a, Result<(), PingFailure>> {
+    /// Unless both answer, and belong to `cluster`.
+    pub fn ping_through<'a>(
+        &'a self,
+        cluster: ClusterId,
+        relay: &'a str,
+        target: &'a str,
+    ) -> BoxFuture<'a, Result<(), PingFailure>> {
         Box::pin(async move {
-            RelayClient::new(self.connection(relay).await?).reach(RelayTarget { address: target.to_owned() }).await?;
+            let reach = for_cluster(cluster, Request::new(RelayTarget { address: target.to_owned() }));
+            RelayClient::new(self.connection(relay).await?).reach(reach).await?;
             Ok(())
         })
     }

@@ -7,12 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, oneshot};
 use tonic::transport::Channel;
+use types::ClusterId;
 
 /// A server that passes connections on.
 #[derive(Clone, Debug)]
 pub struct Relay {
     pub address: String,
     pub channel: Channel,
+    /// The channel reconnects, and a server of another cluster may have the address by then.
+    pub cluster: ClusterId,
 }
 
 /// Clones share the table.

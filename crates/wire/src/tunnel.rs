@@ -2,6 +2,7 @@
 
 use crate::connection::status_text;
 use crate::foreign_servers::for_cluster;
+use crate::routes::Relay;
 use crate::sender::signed;
 use crate::v1::TunnelPiece;
 use crate::v1::relay_client::RelayClient;
@@ -28,12 +29,12 @@ pub enum Passenger {
     Client,
 }
 
-/// Asks the relay at the other end of `channel` for a storage node's connection to `target`.
+/// Asks the relay for a storage node's connection to `target`.
 ///
 /// # Errors
 /// If the relay refuses, or can't reach the target either.
-pub async fn open(channel: Channel, target: &str) -> io::Result<DuplexStream> {
-    let opened = open_as(None, channel, target).await;
+pub async fn open(relay: Relay, target: &str) -> io::Result<DuplexStream> {
+    let opened = open_as(Passenger::Node, relay.channel, target, (Sender::Unnamed, relay.cluster)).await;
     opened.map_err(|status| io::Error::other(format!("the relay failed: {}", status_text(&status))))
 }
 
@@ -46,19 +47,23 @@ pub async fn open_for_client(
     target: &str,
     client: (Sender, ClusterId),
 ) -> Result<DuplexStream, Status> {
-    open_as(Some(client), channel, target).await
+    open_as(Passenger::Client, channel, target, client).await
 }
 
-async fn open_as(client: Option<(Sender, ClusterId)>, channel: Channel, target: &str) -> Result<DuplexStream, Status> {
+async fn open_as(
+    passenger: Passenger,
+    channel: Channel,
+    target: &str,
+    (sender, cluster): (Sender, ClusterId),
+) -> Result<DuplexStream, Status> {
     let (ours, theirs) = tokio::io::duplex(DATA_BYTES_MAX);
     let (reading, writing) = tokio::io::split(theirs);
     let first = TunnelPiece { target: target.to_owned(), ..TunnelPiece::default() };
-    let passenger = if client.is_some() { Passenger::Client } else { Passenger::Node };
-    let outbound = stream::iter([first]).chain(pieces(reading, passenger));
+    let outbound = for_cluster(cluster, signed(&sender, stream::iter([first]).chain(pieces(reading, passenger))));
     let mut relay = RelayClient::new(channel).max_decoding_message_size(PIECE_BYTES_MAX);
-    let answer = match client {
-        Some((sender, cluster)) => relay.client_tunnel(for_cluster(cluster, signed(&sender, outbound))).await?,
-        None => relay.tunnel(outbound).await?,
+    let answer = match passenger {
+        Passenger::Client => relay.client_tunnel(outbound).await?,
+        Passenger::Node => relay.tunnel(outbound).await?,
     };
     tokio::spawn(async move {
         write_pieces(answer.into_inner(), writing).await;

@@ -1,6 +1,6 @@
 //! Passes the connection of a storage node or a client on to a server that it can't reach itself.
 //!
-//! A relay is no way into other machines. It connects only to addresses of the cluster, and only if a server of this kind
+//! A relay is no way into other machines. It connects only to addresses of the cluster, and only if a server of the cluster
 //! answers there. It always connects directly, so tunnels can't form a circle. It says nothing in a tunnel itself, so the
 //! caller has no rights at the target but its own.
 
@@ -14,8 +14,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming};
+use types::ClusterId;
 use wire::connection::{SILENCE_MAX, root_cause};
 use wire::connector::CONNECTION_MAX;
+use wire::foreign_servers::names_a_cluster;
 use wire::pinger::Pinger;
 use wire::tunnel::Passenger;
 use wire::v1::relay_server::{Relay, RelayServer};
@@ -32,6 +34,7 @@ type Pieces = BoxStream<'static, Result<v1::TunnelPiece, Status>>;
 pub struct RelayService {
     connector: Connector,
     pinger: Pinger,
+    cluster: Box<dyn Fn() -> ClusterId + Send + Sync>,
     targets: Box<dyn Fn(Passenger) -> Vec<String> + Send + Sync>,
     places: Arc<Semaphore>,
     client_places: Arc<Semaphore>,
@@ -39,14 +42,17 @@ pub struct RelayService {
 }
 
 impl RelayService {
-    /// `targets` returns the addresses of the servers to which tunnels may lead.
+    /// `cluster` returns the server's cluster, or [`ClusterId::NONE`] until it knows that. `targets` returns the addresses of the
+    /// servers to which tunnels may lead.
     pub fn server(
         environment: &Environment,
+        cluster: impl Fn() -> ClusterId + Send + Sync + 'static,
         targets: impl Fn(Passenger) -> Vec<String> + Send + Sync + 'static,
     ) -> RelayServer<RelayService> {
         let service = RelayService {
             connector: environment.connector(),
             pinger: Pinger::new(environment.connector()),
+            cluster: Box::new(cluster),
             targets: Box::new(targets),
             places: Arc::new(Semaphore::new(TUNNELS_MAX)),
             client_places: Arc::new(Semaphore::new(environment.client_tunnels.into())),
@@ -68,6 +74,12 @@ impl RelayService {
         })
     }
 
+    /// P39 (an address is no identity): a server without a cluster may yet join any. So it is neither a relay nor a target.
+    fn cluster(&self) -> Result<ClusterId, Status> {
+        let known = Some((self.cluster)()).filter(|cluster| *cluster != ClusterId::NONE);
+        known.ok_or_else(|| Status::unavailable("the server has not joined a cluster yet; try again"))
+    }
+
     fn check_target(&self, passenger: Passenger, target: &String) -> Result<(), Status> {
         if (self.targets)(passenger).contains(target) {
             Ok(())
@@ -85,7 +97,7 @@ impl RelayService {
         let link = link.map_err(|error| unreachable(&target, &root_cause(&error)))?;
         // Not the name, which might lead to another machine the second time.
         let address = link.peer_address().map_or_else(|| target.clone(), |address| address.to_string());
-        self.pinger.ping(&address).await.map_err(|failure| unreachable(&target, &failure.why))?;
+        self.pinger.ping(self.cluster()?, &address).await.map_err(|failure| unreachable(&target, &failure.why))?;
         Ok(link)
     }
 
@@ -116,7 +128,11 @@ impl Relay for RelayService {
     type TunnelStream = Pieces;
     type ClientTunnelStream = Pieces;
 
-    async fn ping(&self, _: Request<v1::RelayPing>) -> Result<Response<v1::RelayPong>, Status> {
+    async fn ping(&self, request: Request<v1::RelayPing>) -> Result<Response<v1::RelayPong>, Status> {
+        // The gate has refused a ping for another cluster, if it knows its own.
+        if names_a_cluster(&request) {
+            self.cluster()?;
+        }
         Ok(Response::new(v1::RelayPong {}))
     }
 
@@ -124,7 +140,7 @@ impl Relay for RelayService {
         let target = request.into_inner().address;
         self.check_target(Passenger::Node, &target)?;
         drop(self.take_place(Passenger::Node)?);
-        let answer = timeout(OPENING_MAX, self.pinger.ping(&target)).await;
+        let answer = timeout(OPENING_MAX, self.pinger.ping(self.cluster()?, &target)).await;
         let answer = answer.map_err(|_| unreachable(&target, "it did not answer in time"))?;
         answer.map_err(|failure| unreachable(&target, &failure.why))?;
         Ok(Response::new(v1::RelayPong {}))
@@ -161,11 +177,14 @@ impl Drop for Counted {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::security::gate::{AuditLog, Gate, Guarded};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tonic::transport::server::TcpIncoming;
     use wire::connection;
     use wire::routes::{self, Routes};
+
+    const OURS: ClusterId = ClusterId(7);
 
     async fn listener() -> (TcpListener, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -175,13 +194,19 @@ mod tests {
 
     /// Starts a server that knows these others.
     async fn server(others: &[&String]) -> routes::Relay {
+        server_of(OURS, others).await
+    }
+
+    async fn server_of(cluster: ClusterId, others: &[&String]) -> routes::Relay {
         let (listener, address) = listener().await;
         let others: Vec<String> = others.iter().copied().cloned().collect();
-        let service =
-            RelayService::server(&Environment { client_tunnels: 2, ..Environment::default() }, move |_| others.clone());
+        let environment = Environment { client_tunnels: 2, ..Environment::default() };
+        let gate = Gate::new(tokio::sync::watch::channel(Arc::default()).1, wire::calls::needs, AuditLog::default());
+        gate.belongs_to(cluster);
+        let service = Guarded(gate, RelayService::server(&environment, move || cluster, move |_| others.clone()));
         tokio::spawn(connection::server().serve_with_incoming(service, TcpIncoming::from(listener)));
         let channel = Connector::default().connect_lazy(&connection::endpoint(&address).unwrap());
-        routes::Relay { address, channel }
+        routes::Relay { address, channel, cluster }
     }
 
     /// Guards against a relay that opens a way to other programs, on its own machine or behind a firewall.
@@ -195,13 +220,41 @@ mod tests {
         });
         let (member, outsider) = (server(&[]).await, server(&[]).await);
         let relay = server(&[&member.address, &claimed]).await;
-        assert!(tunnel::open(relay.channel.clone(), &member.address).await.is_ok());
+        assert!(tunnel::open(relay.clone(), &member.address).await.is_ok());
         let pinger = Pinger::new(Connector::default());
-        assert!(pinger.ping_through(&relay.address, &member.address).await.is_ok());
+        assert!(pinger.ping_through(OURS, &relay.address, &member.address).await.is_ok());
         for target in [&outsider.address, &claimed] {
-            assert!(pinger.ping_through(&relay.address, target).await.is_err(), "{target}");
-            assert!(tunnel::open(relay.channel.clone(), target).await.is_err(), "{target}");
+            assert!(pinger.ping_through(OURS, &relay.address, target).await.is_err(), "{target}");
+            assert!(tunnel::open(relay.clone(), target).await.is_err(), "{target}");
         }
+    }
+
+    /// Guards against a tunnel to a server that has taken a dead member's address, and belongs to another cluster now or later.
+    #[tokio::test]
+    async fn no_tunnel_leads_into_another_cluster() {
+        let pinger = Pinger::new(Connector::default());
+        let (other, none) = (ClusterId(8), ClusterId::NONE);
+        for (of_relay, of_target) in [(OURS, OURS), (OURS, other), (OURS, none), (none, other), (none, none)] {
+            let target = server_of(of_target, &[]).await.address;
+            let relay = server_of(of_relay, &[&target]).await;
+            let outcomes = [
+                pinger.ping_through(none, &relay.address, &target).await.is_ok(),
+                tunnel::open_for_client(relay.channel.clone(), &target, Default::default()).await.is_ok(),
+                tunnel::open(relay, &target).await.is_ok(),
+            ];
+            assert_eq!(outcomes, [of_target == OURS; 3], "from {of_relay} to {of_target}");
+        }
+    }
+
+    /// Guards against a node whose detour leads through another cluster, in which its target's address exists too.
+    #[tokio::test]
+    async fn a_node_uses_no_relay_of_another_cluster() {
+        let target = server_of(ClusterId(8), &[]).await.address;
+        let relay = server_of(ClusterId(8), &[&target]).await;
+        let pinger = Pinger::new(Connector::default());
+        assert!(pinger.ping(OURS, &target).await.is_err());
+        assert!(pinger.ping_through(OURS, &relay.address, &target).await.is_err());
+        assert!(tunnel::open(routes::Relay { cluster: OURS, ..relay }, &target).await.is_err());
     }
 
     /// Guards against tunnels without limit, and against closed ones that keep their places.
@@ -211,11 +264,11 @@ mod tests {
         let relay = server(&[&target.address]).await;
         let mut tunnels = Vec::new();
         for _ in 0..TUNNELS_MAX {
-            tunnels.push(tunnel::open(relay.channel.clone(), &target.address).await.unwrap());
+            tunnels.push(tunnel::open(relay.clone(), &target.address).await.unwrap());
         }
-        assert!(tunnel::open(relay.channel.clone(), &target.address).await.is_err());
+        assert!(tunnel::open(relay.clone(), &target.address).await.is_err());
         tunnels.pop();
-        let opened = async { while tunnel::open(relay.channel.clone(), &target.address).await.is_err() {} };
+        let opened = async { while tunnel::open(relay.clone(), &target.address).await.is_err() {} };
         timeout(Duration::from_secs(10), opened).await.unwrap();
     }
 
@@ -231,7 +284,7 @@ mod tests {
         assert!(open(&target.address).await.unwrap_err().message().contains("raise its --client-tunnels"));
         let mut of_nodes = Vec::new();
         for _ in 0..TUNNELS_MAX {
-            of_nodes.push(tunnel::open(relay.channel.clone(), &target.address).await.unwrap());
+            of_nodes.push(tunnel::open(relay.clone(), &target.address).await.unwrap());
         }
     }
 
@@ -247,7 +300,7 @@ mod tests {
             assert!(routes.set(&target.address, way.clone()));
             let ended = timeout(Duration::from_secs(10), old.read_to_end(&mut Vec::new())).await.unwrap();
             assert_eq!(ended.unwrap_err().kind(), std::io::ErrorKind::ConnectionAborted);
-            assert!(Pinger::new(connector.clone()).ping(&target.address).await.is_ok());
+            assert!(Pinger::new(connector.clone()).ping(OURS, &target.address).await.is_ok());
             assert!(!routes.set(&target.address, way));
         }
     }
@@ -259,15 +312,16 @@ mod tests {
         let relay = server(&[&target]).await;
         let pinger = Pinger::new(Connector::default());
         for _ in 0..5 {
-            let both = futures::future::join(pinger.ping(&target), pinger.ping_through(&relay.address, &target));
+            let both =
+                futures::future::join(pinger.ping(OURS, &target), pinger.ping_through(OURS, &relay.address, &target));
             assert!(timeout(Duration::from_millis(10), both).await.is_err());
         }
         let (accepted, count) = tokio::sync::watch::channel(0);
         let incoming = TcpIncoming::from(listener).inspect(move |_| accepted.send_modify(|count| *count += 1));
-        let service = RelayService::server(&Environment::default(), |_| Vec::new());
+        let service = RelayService::server(&Environment::default(), || OURS, |_| Vec::new());
         tokio::spawn(connection::server().serve_with_incoming(service, incoming));
-        pinger.ping(&target).await.unwrap();
-        pinger.ping_through(&relay.address, &target).await.unwrap();
+        pinger.ping(OURS, &target).await.unwrap();
+        pinger.ping_through(OURS, &relay.address, &target).await.unwrap();
         assert_eq!(*count.borrow(), 2, "one from the caller, and one from the relay");
     }
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use types::View;
+use types::{ClusterId, View};
 use wire::pinger::{PingFailure, Pinger};
 use wire::routes::{Relay, Routes};
 use wire::{Backoff, Connector, connection};
@@ -54,6 +54,10 @@ pub(crate) struct KnownServers {
 }
 
 impl KnownServers {
+    fn cluster(&self) -> ClusterId {
+        self.view.borrow().cluster
+    }
+
     pub(crate) fn addresses(&self) -> Vec<String> {
         let mut all = self.nodes();
         all.extend_from_slice(&self.viewleaders.borrow());
@@ -164,7 +168,7 @@ impl Detours {
         loop {
             // A server that was only paused may answer a relay just after the first ping has timed out.
             let again = Instant::now() + SEARCH_MAX / 4;
-            match self.pinger.ping(target).await {
+            match self.pinger.ping(self.servers.cluster(), target).await {
                 Err(failure) if !failure.has_answered => sleep_until(again).await,
                 _ => return,
             }
@@ -183,7 +187,7 @@ impl Detours {
         let (address, _) = found.await.ok()?;
         // A separate connection: if the target doesn't read, its traffic must not hold up the pings.
         let channel = self.connector.connect_lazy(&connection::endpoint(&address).ok()?);
-        Some(Relay { address, channel })
+        Some(Relay { address, channel, cluster: self.servers.cluster() })
     }
 
     /// Returns `relay` if the target answers through it often enough.
@@ -191,7 +195,7 @@ impl Detours {
         sleep(after).await;
         let is_present = self.routes.relay_to(target).as_ref() == Some(&relay);
         for _ in 0..if is_present { 1 } else { PINGS_TO_DETOUR } {
-            self.pinger.ping_through(&relay, target).await?;
+            self.pinger.ping_through(self.servers.cluster(), &relay, target).await?;
         }
         Ok(relay)
     }
@@ -223,8 +227,9 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use tokio::net::TcpListener;
     use tokio_stream::wrappers::TcpListenerStream;
-    use types::{ClusterId, PartitionCount};
+    use types::PartitionCount;
 
+    const CLUSTER: ClusterId = ClusterId(7);
     const NODE: [u8; 4] = [127, 0, 0, 2];
 
     /// A node and three viewleaders. The node's connections to the first two get no answer while `is_cut`.
@@ -258,7 +263,7 @@ mod tests {
             connection
         });
         let all = all.subscribe();
-        let service = RelayService::server(&daemon::Environment::default(), move |_| all.borrow().clone());
+        let service = RelayService::server(&daemon::Environment::default(), || CLUSTER, move |_| all.borrow().clone());
         tokio::spawn(connection::server().serve_with_incoming(service, incoming));
         address
     }
@@ -268,7 +273,7 @@ mod tests {
         let target = server(&all, is_cut.clone()).await;
         server(&all, is_cut.clone()).await;
         let bridge = server(&all, Arc::default()).await;
-        let view = View::new(ClusterId(7), PartitionCount::new(1).unwrap(), 1);
+        let view = View::new(CLUSTER, PartitionCount::new(1).unwrap(), 1);
         let view = watch::channel(Arc::new(view)).1;
         let servers = KnownServers { view, viewleaders: all.subscribe(), own_address: String::new() };
         let connector = Connector::new(Some(NODE.into()), tls::Credentials::default());
@@ -284,7 +289,7 @@ mod tests {
         let connector = detours.connector.following(routes.clone());
         tokio::spawn(detours.run());
         let story = async {
-            while Pinger::new(connector.clone()).ping(&target).await.is_err() {}
+            while Pinger::new(connector.clone()).ping(CLUSTER, &target).await.is_err() {}
             assert_eq!(routes.relay_to(&target), Some(bridge));
             is_cut.store(false, Ordering::Relaxed);
             while routes.relay_to(&target).is_some() {
@@ -309,7 +314,7 @@ mod tests {
             });
         });
         let target = address.recv().await.unwrap();
-        while detours.pinger.ping_through(&bridge, &target).await.is_err() {}
+        while detours.pinger.ping_through(CLUSTER, &bridge, &target).await.is_err() {}
         assert!(detours.search(&target).await.is_none());
     }
 }

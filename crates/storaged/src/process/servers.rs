@@ -93,7 +93,9 @@ impl Servers {
             viewleaders: known_view.viewleaders.clone(),
             own_address: known_view.address.clone(),
         };
-        let relay = RelayService::server(&known_view.environment, move |_| servers.addresses());
+        let relay_gate = gate.clone();
+        let relay =
+            RelayService::server(&known_view.environment, move || relay_gate.cluster(), move |_| servers.addresses());
         let leaders = LeadersServer::new(known_view).max_encoding_message_size(MESSAGE_BYTES_MAX);
         let stop_grpc = stop.clone().cancelled_owned();
         let mut tasks = JoinSet::new();

@@ -158,13 +158,14 @@ impl LeadersService {
     }
 
     pub(crate) fn relay(&self) -> RelayServer<RelayService> {
-        let group = self.group.clone();
-        RelayService::server(&self.environment, move |passenger| {
+        let (group, gate) = (self.group.clone(), self.gate.clone());
+        let targets = move |passenger| {
             let state = group.state().borrow().clone();
             // Clients' keys and values must not keep a viewleader from its work.
             let nodes = state.nodes().filter(|_| passenger == Passenger::Node);
             nodes.map(|node| node.address.clone()).chain(group.addresses().into_values()).collect()
-        })
+        };
+        RelayService::server(&self.environment, move || gate.cluster(), targets)
     }
 
     pub(crate) fn examiner(&self) -> &Examiner {

@@ -30,7 +30,8 @@ pub(super) fn serve(node: &Arc<Node>, network: &Network) {
     };
     let gate = Gate::new(watch::channel(Arc::default()).1, wire::calls::needs, AuditLog::default());
     let servers = |_| VIEWLEADERS.into_iter().chain(NODES).map(address).collect();
-    let relay = (!node.is_old).then(|| RelayService::server(&node.environment, servers));
+    let view = node.view.subscribe();
+    let relay = (!node.is_old).then(|| RelayService::server(&node.environment, move || view.borrow().cluster, servers));
     let router = wire::connection::server()
         .add_service(Guarded(
             gate.clone(),

@@ -79,7 +79,7 @@ impl FakeLeaders {
         let stopped = stop.clone();
         let server = tonic::transport::Server::builder()
             .add_service(LeadersServer::new(FakeLeaders { shared: self.shared.clone(), stop: stop.clone() }))
-            .add_service(RelayService::server(&daemon::Environment::default(), |_| Vec::new()))
+            .add_service(RelayService::server(&daemon::Environment::default(), || CLUSTER, |_| Vec::new()))
             .serve_with_incoming(TcpListenerStream::new(listener));
         tokio::spawn(async move {
             tokio::select! {
