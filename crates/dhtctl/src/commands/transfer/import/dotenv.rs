@@ -1,7 +1,7 @@
 //! `.env` files: lines of `NAME=value`.
 //!
-//! The format has many dialects. This reads what Docker Compose and python-dotenv agree on. It expands no variables, because the
-//! environment of the import is not that of the program.
+//! The format has many dialects. This reads the values that Docker Compose and python-dotenv agree on, and refuses the others. It
+//! expands no variables, because the environment of the import is not that of the program.
 
 use super::sink::{Found, NOT_UTF8, Sink};
 use super::table::{self, DELIMITERS};
@@ -12,7 +12,13 @@ use std::path::Path;
 
 const NO_ASSIGNMENT: &str = "it is not NAME=value; correct it, or put a # before it";
 const NOT_CLOSED: &str = "a quote is not closed, or text follows it; put quotes around the whole value";
-const NOT_EXPANDED: &str = "the value refers to a variable or a command, which import doesn't expand; write it out, or keep it in single quotes";
+const NOT_EXPANDED: &str = "the value refers to a variable, which import doesn't expand; write it out";
+const DOLLAR: &str =
+    "the value refers to a variable or a command, for some programs; write it out, or use single quotes to keep the $";
+const TWO_BACKSLASHES: &str = r"programs disagree on \\ in single quotes; use double quotes, where \\ is one backslash";
+const ESCAPE: &str = r"programs disagree on \', \$ and \0 in double quotes; use single quotes, or \\ for a backslash";
+const COMMENT: &str =
+    "programs disagree on whether this # begins a comment; put the value in quotes, also if it is empty";
 
 /// Whether the file is called `.env`, `prod.env` or `.env.local`.
 pub(super) fn is_named(path: &Path) -> bool {
@@ -59,12 +65,9 @@ pub(super) fn read(text: impl BufRead, sink: &Sink) -> Result<(), String> {
             Ok(None) => Err(NO_ASSIGNMENT),
             Err(_) => Err(NOT_UTF8),
         };
-        let key_line = entry.map_err(str::to_owned).and_then(|(name, Value { text, may_name_a_variable })| {
-            if may_name_a_variable && !sink.skips(number) {
-                sink.remark(format!("warning: line {number}: the $ is stored as it is; single quotes confirm that"));
-            }
-            KeyLine::new(Bytes::copy_from_slice(name.as_bytes()), Some(text.into()), None, 0)
-        });
+        let key_line = entry
+            .map_err(str::to_owned)
+            .and_then(|(name, text)| KeyLine::new(Bytes::copy_from_slice(name.as_bytes()), Some(text.into()), None, 0));
         sink.key("line", number, key_line)?;
     }
     Ok(())
@@ -88,49 +91,18 @@ fn quote_of(rest: &str) -> Option<char> {
     rest.trim_start().chars().next().filter(|first| ['"', '\''].contains(first))
 }
 
-#[derive(Default)]
-struct Value {
-    text: String,
-    /// It has a `$NAME`, which some dialects expand.
-    may_name_a_variable: bool,
-}
-
-impl Value {
-    /// Adds a character outside single quotes.
-    fn push(&mut self, character: char, next: Option<char>) -> Result<(), &'static str> {
-        match (character, next) {
-            ('$', Some('{' | '(')) => return Err(NOT_EXPANDED),
-            ('$', Some(next)) => self.may_name_a_variable |= next.is_ascii_alphabetic() || next == '_',
-            _ => {}
-        }
-        self.text.push(character);
-        Ok(())
-    }
-}
-
 /// Reads the value that begins in `rest`. A quoted one may continue in the next lines. The outer error ends the file, and the inner one
 /// concerns only this value.
-fn value(rest: &str, lines: &mut Lines<impl BufRead>) -> Result<Result<Value, &'static str>, String> {
+fn value(rest: &str, lines: &mut Lines<impl BufRead>) -> Result<Result<String, &'static str>, String> {
     let Some(quote) = quote_of(rest) else { return Ok(unquoted(rest)) };
-    let (mut value, mut line, mut fault) = (Value::default(), rest.trim_start()[1..].to_owned(), Ok(()));
+    let (mut written, mut line) = (String::new(), rest.trim_start()[1..].to_owned());
     loop {
-        let mut characters = line.chars().peekable();
-        while let Some(character) = characters.next() {
-            let next = characters.peek().copied();
-            if character == quote {
-                let is_closed = is_blank(String::from_iter(characters).as_bytes());
-                return Ok(if is_closed { fault.map(|()| value) } else { Err(NOT_CLOSED) });
-            } else if quote == '\'' {
-                value.text.push(character);
-            } else if let Some(meant) = next.filter(|_| character == '\\').and_then(unescape) {
-                value.text.push(meant);
-                characters.next();
-            } else {
-                fault = fault.and(value.push(character, next));
-            }
+        if let Some((last, after)) = split_at_quote(&line, quote) {
+            let is_closed = is_blank(after.as_bytes());
+            return Ok(if is_closed { quoted(&(written + last), quote) } else { Err(NOT_CLOSED) });
         }
-        value.text.push('\n');
-        match lines.next()?.filter(|_| value.text.len() <= LINE_BYTES_MAX).map(String::from_utf8) {
+        written.extend([line.as_str(), "\n"]);
+        match lines.next()?.filter(|_| written.len() <= LINE_BYTES_MAX).map(String::from_utf8) {
             Some(Ok(next)) => line = next,
             Some(Err(_)) => return Ok(Err(NOT_UTF8)),
             None => return Ok(Err(NOT_CLOSED)),
@@ -138,28 +110,76 @@ fn value(rest: &str, lines: &mut Lines<impl BufRead>) -> Result<Result<Value, &'
     }
 }
 
-/// A `#` begins a comment only after a space.
-fn unquoted(rest: &str) -> Result<Value, &'static str> {
-    let comment = rest.match_indices('#').map(|(at, _)| at).find(|at| rest[..*at].ends_with(char::is_whitespace));
-    let text = rest[..comment.unwrap_or(rest.len())].trim();
-    if text.starts_with(['`', '“', '„', '‘']) {
-        return Err("the value begins with a backtick or a typographic quote; put it in straight quotes");
+/// The text before and after the closing quote. In both kinds of quotes, the character after a backslash closes nothing.
+fn split_at_quote(line: &str, quote: char) -> Option<(&str, &str)> {
+    let mut characters = line.char_indices();
+    while let Some((at, character)) = characters.next() {
+        if character == quote {
+            return Some((&line[..at], &line[at + 1..]));
+        } else if character == '\\' {
+            characters.next();
+        }
     }
-    let (mut value, mut characters) = (Value::default(), text.chars().peekable());
-    while let Some(character) = characters.next() {
-        value.push(character, characters.peek().copied())?;
-    }
-    Ok(value)
+    None
 }
 
-/// What a backslash and this character mean in double quotes. Before other characters, it stays.
-fn unescape(character: char) -> Option<char> {
-    match character {
-        'n' => Some('\n'),
-        'r' => Some('\r'),
-        't' => Some('\t'),
-        '"' | '\\' | '$' => Some(character),
-        _ => None,
+/// What the text between two quotes means.
+fn quoted(written: &str, quote: char) -> Result<String, &'static str> {
+    let (mut text, mut characters) = (String::new(), written.chars());
+    while let Some(character) = characters.next() {
+        match if character == '\\' { characters.next() } else { None } {
+            None => text.push(character),
+            Some(escaped) => match unescape(escaped, quote)? {
+                Some(meant) => text.push(meant),
+                None => text.extend([character, escaped]),
+            },
+        }
+    }
+    check_dollars(&text, Some(quote))?;
+    Ok(text)
+}
+
+/// What a backslash and this character mean. `None` if both stay.
+fn unescape(character: char, quote: char) -> Result<Option<char>, &'static str> {
+    Ok(Some(match (quote, character) {
+        _ if character == quote => quote,
+        ('\'', '\\') => return Err(TWO_BACKSLASHES),
+        ('"', '\'' | '$' | '0') => return Err(ESCAPE),
+        ('"', '\\') => '\\',
+        ('"', 'a') => '\x07',
+        ('"', 'b') => '\x08',
+        ('"', 'f') => '\x0c',
+        ('"', 'n') => '\n',
+        ('"', 'r') => '\r',
+        ('"', 't') => '\t',
+        ('"', 'v') => '\x0b',
+        _ => return Ok(None),
+    }))
+}
+
+/// Both programs begin a comment at a space and a `#` after a value. Only python-dotenv does so after other blanks, or without a value.
+fn unquoted(rest: &str) -> Result<String, &'static str> {
+    let text = rest.trim_start();
+    let text = text.split_once(" #").map_or(text, |(value, _)| value).trim_end();
+    let with_blanks = &rest[..rest.len() - rest.trim_start().len() + text.len()];
+    if with_blanks.match_indices('#').any(|(at, _)| with_blanks[..at].ends_with(char::is_whitespace)) {
+        return Err(COMMENT);
+    } else if text.starts_with(['`', '“', '„', '‘']) {
+        return Err("the value begins with a backtick or a typographic quote; put it in straight quotes");
+    }
+    check_dollars(text, None)?;
+    Ok(text.to_owned())
+}
+
+/// python-dotenv expands `${NAME}` even in single quotes. Outside them, Compose also replaces `$NAME` and `$$`, and a shell `$(COMMAND)`.
+fn check_dollars(text: &str, quote: Option<char>) -> Result<(), &'static str> {
+    let is_special = |next: char| next.is_ascii_alphabetic() || "_${(".contains(next);
+    if text.split_once("${").is_some_and(|(_, rest)| rest.contains('}')) {
+        Err(NOT_EXPANDED)
+    } else if quote != Some('\'') && text.match_indices('$').any(|(at, _)| text[at + 1..].starts_with(is_special)) {
+        Err(DOLLAR)
+    } else {
+        Ok(())
     }
 }
 

@@ -63,7 +63,7 @@ fn all_formats_are_recognised() {
         r#"{"n":"Zoë","p":8080}"#,
         "n=Zoë\np=8080",
         "# a, b\r\n\r\nexport n = 'Zoë' # who\r\n\u{feff}p=\"8080\"\r\n",
-        "n=Zoë\t# who\rp=8080 \r",
+        "n=Zoë\t # who\rp=8080 \r",
         "{\n  \"n\": \"Zoë\",\n  \"p\": \"8080\"\n}\n",
     ] {
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -177,22 +177,36 @@ fn named_columns_win_over_the_usual_ones() {
 fn values_of_a_dotenv_file_are_read_as_programs_read_them() {
     for (written, meant) in [
         ("", ""),
-        (" # none", ""),
+        ("'' # none", ""),
         ("#fff", "#fff"),
         ("a#b=c, d  # e", "a#b=c, d"),
         (r"C:\new", r"C:\new"),
-        (r#""a\n\"b\" # \\ \d \${c}""#, "a\n\"b\" # \\ \\d ${c}"),
-        (r"'${a} \n'", r"${a} \n"),
+        (r#""a\n\"b\" # \\ \d""#, "a\n\"b\" # \\ \\d"),
+        (r#""\a\b\f\r\t\v\\" # c"#, "\x07\x08\x0c\r\t\x0b\\"),
+        (r#"'$a $$ $(b) \$ \n \"'"#, r#"$a $$ $(b) \$ \n \""#),
+        (r"'k9\'#Zq7'", "k9'#Zq7"),
+        (r"'it\'s' # it's", "it's"),
+        ("'one\\'\nb=2\\\n'", "one'\nb=2\\\n"),
         ("\"one\r\n\r\n# two\r\nb=3\"", "one\n\n# two\nb=3"),
         ("5$", "5$"),
-        ("5\u{a0}#\u{a0}pasted from a web page", "5"),
+        ("$5\t # price", "$5"),
     ] {
         let read = read_all(format!("a={written}\nz=1\n").as_bytes(), 1, &Hints::default());
         assert_eq!(read, Ok((vec![line("a", meant), line("z", "1")], String::new())), "{written}");
     }
-    let (lines, remarks) = read_all(&b"a=pa$word\n"[..], 1, &Hints::default()).unwrap();
-    assert!(lines == [line("a", "pa$word")] && remarks.contains("line 1: the $"), "{remarks}");
     assert_eq!(keys_from(&b"a=\"${x}\nb=2\"\nc=3\n"[..], 2), Ok(vec![line("c", "3")]));
+}
+
+/// Guards against a password that is stored as one program reads it, while its owner uses the other.
+#[test]
+fn values_that_programs_read_differently_are_refused() {
+    let backslashes = [r"'a\\b'", r"'C:\dir\'", r#""it\'s""#, r#""\$5""#, r#""\0123""#];
+    let dollars = ["pa$word", "a$$1", r#""$_a""#, r#""\\$a""#, "'${a}'", "${a", "$(a)"];
+    let comments = [" # none", "5\t# five", "5\u{a0}#\u{a0}pasted from a web page"];
+    for written in backslashes.into_iter().chain(dollars).chain(comments) {
+        let error = read_all(format!("a={written}\nz=1\n").as_bytes(), 1, &Hints::default()).unwrap_err();
+        assert!(error.contains("line 1"), "{written}: {error}");
+    }
 }
 
 /// Guards against a table whose keys contain `=`, and which is now taken for something else.
