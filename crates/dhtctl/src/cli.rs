@@ -443,7 +443,7 @@ mod tests {
             "dhtctl watch --prefix p --from 3",
             "dhtctl watch key --from 3 --with-current",
             "dhtctl watch --view --with-current",
-            "dhtctl scan key",
+            "dhtctl scan p --prefix q",
             "dhtctl list",
             "dhtctl list p --limit many",
             "dhtctl setr key value --ttl soon",

@@ -1,5 +1,6 @@
 //! `list`: the keys of a range as they were at one instant.
 
+use super::prefix_flags::PrefixFlags;
 use super::{cursor_file, scan};
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
@@ -13,6 +14,7 @@ use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]
 #[command(
+    mut_group("any_prefix", |group| group.required(true)),
     after_help = "Prints one line per key, as dhtctl scan does. The result is a snapshot: it never shows half of a \
                   transaction.\n\n\
                   A list has at most 10,000 keys and 8 MiB. It needs a moment in which none of its keys changes, and fails \
@@ -20,8 +22,8 @@ use std::path::PathBuf;
                   busy its keys are. dhtctl scan reads any number of keys, but is no snapshot."
 )]
 pub(crate) struct ListFlags {
-    /// List the keys that begin with this. An empty prefix stands for all keys.
-    prefix: OsString,
+    #[command(flatten)]
+    prefix: PrefixFlags,
     /// List only keys that are greater than this whole key.
     #[arg(long, value_name = "KEY")]
     after: Option<OsString>,

@@ -1,5 +1,6 @@
 //! `count` and `delr --prefix`: all keys that begin alike.
 
+use super::prefix_flags::PrefixFlags;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, counted};
@@ -8,17 +9,14 @@ use clap::Args;
 use client::ScanOptions;
 use daemon::{Exit, Failure};
 use serde_json::json;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 
 /// Keys that a dry run names.
 const NAMED_MAX: u64 = 10;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CountFlags {
-    /// Count only keys that begin with this.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: OsString,
+    #[command(flatten)]
+    prefix: PrefixFlags,
     #[command(flatten)]
     cluster: ClusterFlags,
 }

@@ -1,5 +1,6 @@
 //! `scan` and `ls`: list all keys, or those with a prefix, in order.
 
+use super::prefix_flags::PrefixFlags;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, Lines};
@@ -8,8 +9,6 @@ use clap::Args;
 use client::{ScanItem, ScanOptions};
 use daemon::{Exit, Failure};
 use serde_json::json;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -19,9 +18,8 @@ use std::os::unix::ffi::OsStringExt;
                   the scan may be included or not. dhtctl list shows the keys at one instant."
 )]
 pub(crate) struct ScanFlags {
-    /// List only keys that begin with this.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: OsString,
+    #[command(flatten)]
+    prefix: PrefixFlags,
     /// Stop after this many keys.
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -35,15 +33,15 @@ pub(crate) struct ScanFlags {
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "dhtctl scan also prints the values.")]
 pub(crate) struct LsFlags {
-    /// List only keys that begin with this.
-    prefix: Option<OsString>,
+    #[command(flatten)]
+    prefix: PrefixFlags,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
 
 impl From<LsFlags> for ScanFlags {
     fn from(LsFlags { prefix, cluster }: LsFlags) -> ScanFlags {
-        ScanFlags { prefix: prefix.unwrap_or_default(), limit: None, keys_only: true, cluster }
+        ScanFlags { prefix, limit: None, keys_only: true, cluster }
     }
 }
 
