@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use types::health::Task;
 
 /// Another archiver takes over this long after a crash.
-const LEASE_TTL: Duration = Duration::from_secs(4);
+pub(crate) const LEASE_TTL: Duration = Duration::from_secs(4);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// A single backup gives up when it has been held up for this long.

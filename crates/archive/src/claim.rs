@@ -1,6 +1,6 @@
 //! Whether an archiver may use its target, and under which name the cluster knows the archive.
 
-use crate::archiver::{Archiver, Run};
+use crate::archiver::{Archiver, LEASE_TTL, Run};
 use crate::block::Point;
 use crate::catalog::Catalog;
 use crate::error::Error;
@@ -19,7 +19,9 @@ use types::health::Task;
 
 /// This many packs may be in flight when a volume is unmounted. They land on the disk below it.
 const STRAY_PACKS_MAX: usize = 3;
-/// Another archive may take the same name at any time.
+/// An archiver holds this lock while it takes a name.
+const NAMES_LOCK: &str = "_backup/names";
+/// A new leader may not know the latest claims, so another archive may take the same name at any time.
 const NAME_CHECK_EVERY: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -39,11 +41,39 @@ impl Archiver {
             // The operator has accepted the loss. Without this, a restart within the next few points would ask her again.
             self.found(&run.reader, origin, self.store.lineage().await?.time_ms).await?;
         }
-        run.note_archives();
-        if run.name.borrow().is_none() {
-            self.choose_name(run, &self.store.tasks().await?);
-        }
+        self.take_name(run, origin).await?;
         Ok(origin)
+    }
+
+    /// P69 (names are not identity): the cluster knows the archive under a name of its own before the archiver writes a point. So
+    /// `dhtctl status` misses the archiver, however early it dies.
+    async fn take_name(&self, run: &Run, origin: Origin) -> Result<(), Error> {
+        let has_points = run.reader.last_point().await?.is_some();
+        let mut lock = None;
+        let name = loop {
+            let tasks = self.store.tasks().await?;
+            if lock.is_some() {
+                // The name's owner may have founded this very target, at the same time as this archiver.
+                run.reader.refresh().await?;
+            }
+            run.note_archives();
+            let name = self.name_for(run, &tasks);
+            let claim =
+                |names: Names<'_>| names.claim(&name, origin.archive).filter(|_| names.lacks_claim(&name, has_points));
+            match self.with_names(run, &tasks, claim) {
+                None => break name,
+                // The last report wins, so only one archiver at a time may look for a free name.
+                Some(_) if lock.is_none() => lock = Some(self.store.lock(NAMES_LOCK, LEASE_TTL).await?),
+                Some(claim) => {
+                    self.store.report(claim).await?;
+                    break name;
+                }
+            }
+        };
+        drop(lock);
+        let task = self.progress.borrow().task(&name);
+        self.set_name(run, name);
+        Ok(self.store.report(task).await?)
     }
 
     /// Checks that the target is this cluster's archive, or makes it one if it is empty.
@@ -106,14 +136,21 @@ impl Archiver {
         look(Names { tasks, target: &self.target, archives: &run.archives.borrow() })
     }
 
-    fn choose_name(&self, run: &Run, tasks: &[Task]) -> String {
+    fn name_for(&self, run: &Run, tasks: &[Task]) -> String {
         let archive = run.reader.catalog().origin().map_or(0, |origin| origin.archive);
-        let present = run.name.take();
-        let name = self.with_names(run, tasks, |names| names.choose(present.as_deref(), archive));
-        if present.as_ref() != Some(&name) && name != self.target.name() {
+        self.with_names(run, tasks, |names| names.choose(run.name.borrow().as_deref(), archive))
+    }
+
+    fn set_name(&self, run: &Run, name: String) {
+        if run.name.borrow().as_ref() != Some(&name) && name != self.target.name() {
             tracing::info!("another archive has the same name, so the cluster knows this one as {name}");
         }
-        run.name.replace(Some(name.clone()));
+        run.name.replace(Some(name));
+    }
+
+    fn choose_name(&self, run: &Run, tasks: &[Task]) -> String {
+        let name = self.name_for(run, tasks);
+        self.set_name(run, name.clone());
         name
     }
 

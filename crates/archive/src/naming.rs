@@ -58,7 +58,9 @@ impl Names<'_> {
 
     fn is_free(&self, name: &str) -> bool {
         let has_had_points = find(self.tasks, Task::BACKUP, name).is_some_and(|task| task.age_ms.is_some());
-        !has_had_points || self.owner(name).is_none_or(|owner| owner.is_forgotten || self.is_own(&owner))
+        // The operator has emptied the target after a failed first attempt.
+        let is_replaced = |owner: &Owner<'_>| !has_had_points && owner.place == self.target.place();
+        self.owner(name).is_none_or(|owner| owner.is_forgotten || self.is_own(&owner) || is_replaced(&owner))
     }
 
     /// The tasks that name this archive's ID, whatever their target is.
@@ -81,6 +83,12 @@ impl Names<'_> {
         let note = format!("{archive:016x} {}", self.target.place());
         let is_stored = find(self.tasks, Task::ARCHIVE, name).is_some_and(|task| task.note == note);
         (!is_stored).then(|| Task { note, ..Task::new(Task::ARCHIVE, name) })
+    }
+
+    /// Whether the archiver must [claim](Names::claim) the name before it writes a point. An archive that has points already leaves the
+    /// mark of `--forget` until its next one: the mark may be its permission to continue.
+    pub(crate) fn lacks_claim(&self, name: &str, has_points: bool) -> bool {
+        self.owner(name).is_none_or(|owner| if owner.is_forgotten { !has_points } else { !self.is_own(&owner) })
     }
 
     /// P46 (trouble is seen): the name of a backup whose points should be in the target, which is empty.
@@ -120,6 +128,17 @@ mod tests {
         let (target, archives) = (&Target::new(Path::new("/backup"), None).unwrap(), &BTreeSet::new());
         assert_eq!(Names { tasks: &tasks(5_000), target, archives }.vanished(), None);
         assert_eq!(Names { tasks: &tasks(90_000), target, archives }.vanished(), Some("/backup"));
+    }
+
+    /// Guards against two new archives with one name, and against a first attempt that keeps the name from its successor.
+    #[test]
+    fn an_archive_without_points_keeps_its_name_unless_its_target_was_emptied() {
+        let (target, archives) = (&Target::new(Path::new("/backup"), None).unwrap(), &[2].into());
+        let name = |place: &str| {
+            let tasks = &[Task { note: format!("0000000000000001 {place}"), ..Task::new(Task::ARCHIVE, "/backup") }];
+            Names { tasks, target, archives }.choose(None, 2)
+        };
+        assert_eq!([name("elsewhere"), name(target.place())], ["/backup#00000002", "/backup"]);
     }
 
     #[test]

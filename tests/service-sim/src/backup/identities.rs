@@ -132,3 +132,41 @@ impl Story<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::judge::Scene;
+    use crate::backup::plan::Plan;
+    use crate::world::World;
+    use check::random::Random;
+
+    /// Guards against a backup that `dhtctl status` never misses, because its archiver has died before it had a name of its own.
+    #[tokio::test(start_paused = true)]
+    async fn an_archiver_that_dies_after_its_first_point_is_missed() {
+        for seed in 0..8 {
+            tokio::task::LocalSet::new().run_until(Box::pin(start_two_namesakes(seed))).await;
+        }
+    }
+
+    async fn start_two_namesakes(seed: u64) {
+        let mut random = Random::new(seed);
+        let plan = Plan::new(&mut random);
+        let Scene { world, plan, cluster, .. } = &Scene::new(World::new(random), plan);
+        let start = |place: &str| {
+            let target = bucket::target(world, &Shared::<Bucket>::default(), plan, true).at(place.to_owned());
+            let machine = Shared::default();
+            let archiver = archiver(connect(world, cluster, &machine), target, plan);
+            let progress = archiver.progress.subscribe();
+            (progress, Process::start(&machine, async move { archiver.follow(std::future::pending()).await }))
+        };
+        let mut both = vec![start("here"), start("elsewhere")];
+        let (mut progress, dying) = both.remove(seed as usize % 2);
+        progress.wait_for(|progress| progress.point.is_some()).await.unwrap();
+        drop(dying);
+        sleep(Duration::from_secs(150)).await;
+        let after = backups(cluster);
+        let missed = after.iter().filter(|task| is_warning(task, "start `dhtctl backup --follow")).count();
+        assert_eq!((after.len(), missed), (2, 1), "seed {seed}: {after:?}");
+    }
+}
