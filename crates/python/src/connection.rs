@@ -272,6 +272,20 @@ impl Connection {
         })
     }
 
+    /// For the fixture of pytest. Leases go first, so that no waiting client gets a lock afterwards.
+    fn end_leases_and_locks(&self) -> PyResult<Call> {
+        self.start(async |cluster| {
+            let coordination = cluster.coordination().await?;
+            for status in coordination.leases().await.map_err(exception)? {
+                coordination.revoke(status.lease).await.map_err(exception)?;
+            }
+            for held in coordination.locks().await.map_err(exception)? {
+                coordination.release(&held.name, &held.client, held.token).await.map_err(exception)?;
+            }
+            Ok(())
+        })
+    }
+
     fn leader(&self, name: String) -> PyResult<Call> {
         self.start(async move |cluster| {
             let status = cluster.coordination().await?.lock_status(&name).await.map_err(exception)?;

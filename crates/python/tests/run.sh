@@ -12,7 +12,7 @@ trap 'rm -r "$work"' EXIT
 
 [ -x "$tools/bin/pip" ] || python3 -m venv "$tools"
 install() { "$tools/bin/pip" install --quiet --disable-pip-version-check "$@"; }
-install maturin==1.17.3 mypy==2.5.0 gevent pytest pytest-timeout
+install maturin==1.17.3 mypy==2.5.0 eventlet gevent pytest pytest-timeout
 "$tools/bin/maturin" build --quiet --locked --manifest-path crates/python/Cargo.toml --profile dev --out "$work"
 install --force-reinstall "$work"/ringleader-*.whl
 

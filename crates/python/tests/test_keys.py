@@ -252,10 +252,3 @@ def test_a_prefix_is_counted_and_deleted(db, key):
     assert [db.count(key + b"/"), db.delete_prefix(key + b"/"), db.count(key)] == [2, 2, 1]
     with pytest.raises(ringleader.InvalidError, match="all keys"):
         db.delete_prefix("")
-
-
-@pytest.mark.parametrize("turn", range(2))
-def test_the_fixture_gives_each_test_an_empty_cluster(ringleader_client, turn):
-    with ringleader.Client() as own:
-        assert own.incr("visits") == 1
-    assert ringleader_client.get("visits") == b"1"

@@ -4,6 +4,7 @@ import signal
 import time
 from contextlib import suppress
 
+import pytest
 import ringleader
 from conftest import playground, until
 
@@ -135,3 +136,26 @@ def test_a_traceback_does_not_show_the_message_of_a_panic(cluster):
     """)
     output, _ = script.communicate()
     assert "has met a bug" in output and "a stored value" not in output
+
+
+@pytest.mark.parametrize("patch", ["eventlet.monkey_patch()", ""])
+def test_green_threads_of_eventlet_run_while_one_waits(cluster, key, patch):
+    script = cluster.script(f"""
+        import eventlet; {patch}
+        def request():
+            with db.lock({key.decode()!r}):
+                eventlet.sleep(0.01)
+                db.incr({key!r})
+        with db.watch({key!r}) as watch:
+            pool = eventlet.GreenPool()
+            requests = [start(request) for start in [pool.spawn, pool.spawn_n] * 2]
+            print([int(next(watch).value) for _ in requests], watch.next(0.01))
+            pool.waitall()
+            with eventlet.Timeout(0.01, False):
+                next(watch)
+    """)
+    try:
+        printed, errors = script.communicate(timeout=60)
+    finally:
+        script.kill()
+    assert (printed, script.returncode) == ("[1, 2, 3, 4] None\n", 0), errors

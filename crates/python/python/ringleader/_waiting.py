@@ -1,11 +1,12 @@
-"""Waits for native calls in a thread. Under gevent, the thread's other greenlets run meanwhile."""
+"""Waits for native calls in a thread. Under gevent and eventlet, the thread's other greenlets run meanwhile."""
 
 import importlib
 import itertools
 import os
 import sys
 import weakref
-from types import ModuleType
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 from . import _native
@@ -13,61 +14,106 @@ from . import _native
 T = TypeVar("T")
 
 
-class Greenlets:
+class Greenlets(ABC):
     """Those of one hub in one process. The hub reads a socket that the runtime writes to."""
 
-    def __init__(self, hub: Any) -> None:
+    def __init__(self) -> None:
         self.process = os.getpid()
         self.inbox = _native.Inbox()
         self.numbers = itertools.count()
-        self.events: dict[int, Any] = {}
-        self.new_event = importlib.import_module("gevent.event").Event
-        self.watcher = hub.loop.io(self.inbox.fileno(), 1)
+        self.wakers: dict[int, Callable[[], None]] = {}
+        self.stop_reading: Callable[[], None] | None = None
 
-    def wake(self) -> None:
+    @abstractmethod
+    def read(self, hub: Any) -> Callable[[], None]:
+        """Lets the hub call `wake` whenever the inbox is readable. Returns the function that ends this."""
+
+    @abstractmethod
+    def new_event(self) -> tuple[Callable[[], None], Callable[[float | None], object]]:
+        """A function that sets a new event, and one that waits for it. That one returns a false value after its timeout."""
+
+    def stop(self) -> None:
+        if self.stop_reading is not None:
+            self.stop_reading()
+            self.stop_reading = None
+
+    def wake(self, *_: object) -> None:
         if self.process == os.getpid():
             done = self.inbox.take()
         else:
             # The calls are the parent's, so the greenlets that wait for them get a ForkError.
-            self.watcher.stop()
-            done = list(self.events)
+            self.stop()
+            done = list(self.wakers)
         for number in done:
-            if number in self.events:
-                self.events[number].set()
+            if waker := self.wakers.pop(number, None):
+                waker()
 
-    def wait(self, call: _native.Call[object], seconds: float | None) -> bool:
+    def wait(self, hub: Any, call: _native.Call[object], seconds: float | None) -> bool:
         number = next(self.numbers)
         call.notify(self.inbox, number)
-        event = self.events[number] = self.new_event()
-        if not self.watcher.active:
-            self.watcher.start(self.wake)
+        self.wakers[number], wait_for_event = self.new_event()
         try:
-            return bool(event.wait(seconds))
+            self.stop_reading = self.stop_reading or self.read(hub)
+            return bool(wait_for_event(seconds))
         finally:
-            del self.events[number]
-            # A watcher keeps its hub running.
-            if not self.events:
-                self.watcher.stop()
+            self.wakers.pop(number, None)
+            # A hub keeps running as long as it reads.
+            if not self.wakers:
+                self.stop()
+
+
+class OfGevent(Greenlets):
+    watcher: Any = None
+
+    @staticmethod
+    def hub() -> Any:
+        """The hub of this thread, or None if it has no greenlets."""
+        gevent, monkey = sys.modules.get("gevent"), sys.modules.get("gevent.monkey")
+        if gevent is None:
+            return None
+        is_patched = monkey is not None and monkey.is_anything_patched()
+        return gevent.get_hub() if is_patched or isinstance(gevent.getcurrent(), gevent.Greenlet) else None
+
+    def read(self, hub: Any) -> Callable[[], None]:
+        self.watcher = self.watcher or hub.loop.io(self.inbox.fileno(), 1)
+        self.watcher.start(self.wake)
+        return lambda: self.watcher.stop()
+
+    def new_event(self) -> tuple[Callable[[], None], Callable[[float | None], object]]:
+        event = importlib.import_module("gevent.event").Event()
+        return event.set, event.wait
+
+
+class OfEventlet(Greenlets):
+    @staticmethod
+    def hub() -> Any:
+        """The hub of this thread, or None if it has no greenlets. `get_hub` would create one."""
+        of_thread = getattr(sys.modules.get("eventlet.hubs"), "_threadlocal", None)
+        hub = getattr(of_thread, "hub", None)
+        # The hub's own callbacks can't switch to it.
+        return None if hub is None or hub.greenlet is sys.modules["greenlet"].getcurrent() else hub
+
+    def read(self, hub: Any) -> Callable[[], None]:
+        listener = hub.add(hub.READ, self.inbox.fileno(), self.wake, self.wake, None)
+        return lambda: hub.remove(listener)
+
+    def new_event(self) -> tuple[Callable[[], None], Callable[[float | None], object]]:
+        event = importlib.import_module("eventlet.event").Event()
+        return lambda: event.send(result=True), event.wait
 
 
 BY_HUB: weakref.WeakKeyDictionary[Any, Greenlets] = weakref.WeakKeyDictionary()
 
 
-def has_greenlets(gevent: ModuleType) -> bool:
-    monkey = sys.modules.get("gevent.monkey")
-    return isinstance(gevent.getcurrent(), gevent.Greenlet) or (monkey is not None and monkey.is_anything_patched())
-
-
 def wait(call: _native.Call[object], seconds: float | None) -> bool:
     """Returns whether the call is done. It goes on if the wait ends before."""
-    gevent = sys.modules.get("gevent")
-    if gevent is None or not has_greenlets(gevent):
-        return call.wait(seconds)
-    hub = gevent.get_hub()
-    greenlets = BY_HUB.get(hub)
-    if greenlets is None or greenlets.process != os.getpid():
-        greenlets = BY_HUB[hub] = Greenlets(hub)
-    return greenlets.wait(call, seconds)
+    for kind in (OfGevent, OfEventlet):
+        if (hub := kind.hub()) is not None:
+            greenlets = BY_HUB.get(hub)
+            if greenlets is None or greenlets.process != os.getpid():
+                greenlets = BY_HUB[hub] = kind()
+            return greenlets.wait(hub, call, seconds)
+    return call.wait(seconds)
 
 
 def finish(call: _native.Call[T]) -> T:

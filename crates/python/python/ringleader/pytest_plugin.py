@@ -4,12 +4,14 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from . import _supervisor
 from ._blocking import Client
 from ._waiting import finish
 
@@ -23,6 +25,7 @@ def start(dhtctl: str, directory: Path) -> tuple[subprocess.Popen[bytes], str | 
     log = directory / "playground.log"
     variables = {name: value for name, value in os.environ.items() if not name.startswith("DHT_")}
     command = [dhtctl, "playground", "--leaders", "1", "--storage", "1", "--data-dir", str(directory / "cluster")]
+    command = [sys.executable, "-I", _supervisor.__file__, str(os.getpid()), *command]
     with log.open("wb") as output:
         playground = subprocess.Popen(command, env=variables, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     end = time.monotonic() + START_SECONDS
@@ -35,7 +38,7 @@ def start(dhtctl: str, directory: Path) -> tuple[subprocess.Popen[bytes], str | 
 
 @pytest.fixture(scope="session")  # type: ignore[untyped-decorator, unused-ignore]  # untyped where pytest is missing
 def ringleader_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of a cluster that runs until the tests end."""
+    """The address of a cluster that runs until pytest ends."""
     missing = "can't start a cluster: dhtctl was not found; put it on PATH, or its path into DHTCTL"
     dhtctl = shutil.which(os.environ.get("DHTCTL") or "dhtctl") or pytest.fail(missing, pytrace=False)
     for _ in range(ATTEMPTS):
@@ -53,10 +56,11 @@ def ringleader_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str
 
 @pytest.fixture  # type: ignore[untyped-decorator, unused-ignore]
 def ringleader_client(ringleader_cluster: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    """A client of that cluster, which has no keys. During the test, `Client()` and `dhtctl` find the same cluster."""
+    """A client of that cluster, without keys, leases and locks. During the test, `Client()` and `dhtctl` find the same cluster."""
     for name in [name for name in os.environ if name.startswith("DHT_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("DHT_LEADERS", ringleader_cluster)
     with Client(ringleader_cluster) as client:
+        finish(client._connection().end_leases_and_locks())
         finish(client._connection().delete_prefix(b""))
         yield client
