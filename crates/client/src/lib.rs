@@ -51,7 +51,9 @@ pub use admin::security::SecurityStep;
 pub use admin::status::{ClusterStatus, MemberStatus, NodeStatus, StatusDetails, TrafficSecond, Verdict, VerifiedAt};
 pub use admin::top_partitions::{PartitionSurvey, TopPartition, TopPartitions};
 pub use admin::verification::{CompactReply, Repair, Verification, VerifyProgress};
-pub use coordination::{Coordination, HeldLock, Lease, LeaseStatus, LockObserver, LockRequest, LockStatus};
+pub use coordination::{
+    BootInstant, Coordination, HeldLock, Lease, LeaseStatus, LockObserver, LockRequest, LockStatus,
+};
 #[allow(deprecated, reason = "this is where they are offered")]
 pub use deprecated::{Claimed, Item, LockGuard, Observed, Sent, WatchViews, WatchWhat};
 pub use error::{Error, Unanswered, UnansweredCause};

@@ -58,7 +58,7 @@ impl Claim {
         if self.lock.as_ref().is_none_or(|lock| lock.is_held()) { Ok(()) } else { Err(lost()) }
     }
 
-    /// As [`Claim::check`], but asks the viewleaders, too. The steady clock stands still while a machine is suspended.
+    /// As [`Claim::check`], but asks the viewleaders, too. All clocks may stand still while a virtual machine is paused.
     pub(crate) async fn confirm(&self) -> Result<(), Error> {
         self.check()?;
         if let Some(own) = &self.lock

@@ -276,6 +276,7 @@ impl LeaderConnection {
     async fn serve(&mut self, mut connection: Connection) -> Result<(), Disconnected> {
         self.accept_waiting();
         while !self.is_over() {
+            self.renewals.note_sleep();
             let now = Instant::now();
             if self.renew_at(&connection).is_some_and(|at| at <= now) {
                 let renewal = connection.renewal.insert(self.renewals.due(now));
@@ -324,7 +325,7 @@ impl LeaderConnection {
     fn silent_at(&self, connection: &Connection) -> Option<Instant> {
         let (since, limit) = match &connection.renewal {
             // A slow commit is better than a change of leaders, as long as there is time for another attempt.
-            Some(renewal) => (renewal.sent_at, renewal.shortest_ttl.unwrap_or_default() / 4),
+            Some(renewal) => (renewal.sent_at.instant(), renewal.shortest_ttl.unwrap_or_default() / 4),
             None => (self.open.unanswered_since()?, Duration::ZERO),
         };
         let limit = limit.min(RENEWAL_TIMEOUT_MAX).max(self.patience + connection.round_trip);

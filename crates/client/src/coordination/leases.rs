@@ -1,5 +1,6 @@
 //! Leases: they end after a time to live (TTL) unless they are renewed.
 
+use super::boot_clock::{BootInstant, LOOK_EVERY};
 use super::leader_connection::Command;
 use super::renewals::{Keeper, LeaseState, renewal_due};
 use super::requests::{Coordination, mismatch};
@@ -7,7 +8,7 @@ use crate::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 use types::{ErrorCode, LeaseId};
 use wire::v1;
 use wire::v1::coordination_reply::Reply;
@@ -64,7 +65,7 @@ impl Coordination {
         let deadline = self.deadline();
         loop {
             // Any attempt may have created the lease, and repeating a grant doesn't renew it. So the time counts from here.
-            let mut sent_at = Instant::now();
+            let mut sent_at = BootInstant::now();
             let id = self.grant_by(ttl, deadline).await?;
             // After a slow grant, little or nothing of that time is left.
             if renewal_due(sent_at, ttl) <= Instant::now() {
@@ -79,11 +80,11 @@ impl Coordination {
     }
 
     /// Renews a lease until a third of its time or more is left after the answer. Returns from when it counts.
-    async fn refresh(&self, lease: LeaseId, ttl: Duration, deadline: Instant) -> Result<Instant, Error> {
+    async fn refresh(&self, lease: LeaseId, ttl: Duration, deadline: Instant) -> Result<BootInstant, Error> {
         loop {
-            let sent_at = Instant::now();
+            let sent_at = BootInstant::now();
             self.renew_by(lease, deadline).await?;
-            if sent_at.elapsed() <= ttl * 2 / 3 {
+            if sent_at.instant().elapsed() <= ttl * 2 / 3 {
                 return Ok(sent_at);
             }
         }
@@ -175,7 +176,7 @@ impl Coordination {
 
 impl Lease {
     /// Starts to renew a lease. `sent_at` is no later than the first attempt of the request that created or last renewed it.
-    fn keep(coordination: &Coordination, id: LeaseId, ttl: Duration, sent_at: Instant) -> Lease {
+    pub(super) fn keep(coordination: &Coordination, id: LeaseId, ttl: Duration, sent_at: BootInstant) -> Lease {
         let ((sender, state), keeper) = (watch::channel(LeaseState::RenewedAt(sent_at)), coordination.next_number());
         coordination.command(Command::Keep { keeper, lease: id, ttl, state: sender });
         let (coordination, was_lost) = (coordination.clone(), AtomicBool::new(false));
@@ -192,9 +193,9 @@ impl Lease {
         self.ttl
     }
 
-    /// Whether the lease is certainly still valid.
+    /// Whether the lease is certainly still valid. Time in which the machine has slept counts.
     pub fn is_held(&self) -> bool {
-        self.valid_until().is_some_and(|until| Instant::now() < until)
+        self.end().is_some_and(|end| BootInstant::now() < end)
     }
 
     /// Resolves once the lease may have ended. After that it never counts as valid again, even if a late renewal succeeds. So
@@ -208,18 +209,18 @@ impl Lease {
         let mut state = self.state.clone();
         loop {
             state.mark_unchanged();
-            let Some(until) = self.valid_until() else { return };
+            let Some(end) = self.end() else { return };
             tokio::select! {
                 biased;
-                () = sleep_until(until) => {
+                () = end.reached() => {
                     // It may have been renewed at the last moment.
-                    if self.valid_until().is_none_or(|until| until <= Instant::now()) {
+                    if !self.is_held() {
                         return;
                     }
                 }
                 changed = state.changed() => if changed.is_err() {
                     // The renewals have ended.
-                    sleep_until(until).await;
+                    end.reached().await;
                     return;
                 }
             }
@@ -247,23 +248,29 @@ impl Lease {
     }
 
     /// Until when the lease is certainly valid, unless it is revoked; `None` if it has ended or was [lost](Lease::lost). Each renewal moves this time.
+    /// It also moves closer when the machine has slept, because an `Instant` stands still meanwhile.
     pub fn valid_until(&self) -> Option<Instant> {
-        self.end_of(*self.state.borrow())
+        self.end().map(BootInstant::instant)
     }
 
     /// Resolves once [`Lease::valid_until`] differs from `known`.
     pub async fn changed(&self, known: Option<Instant>) {
-        if self.state.clone().wait_for(|state| self.end_of(*state) != known).await.is_err() {
-            // The renewals have ended.
-            std::future::pending::<()>().await;
+        let mut state = self.state.clone();
+        while self.valid_until() == known {
+            tokio::select! {
+                biased;
+                // An error means that the renewals have ended.
+                Ok(()) = state.changed() => {}
+                () = sleep(LOOK_EVERY) => {}
+            }
         }
     }
 
     /// Counted from when the last successful renewal was sent. The viewleader starts counting later.
-    fn end_of(&self, state: LeaseState) -> Option<Instant> {
-        match state {
+    fn end(&self) -> Option<BootInstant> {
+        match *self.state.borrow() {
             _ if self.was_lost.load(Ordering::Relaxed) => None,
-            LeaseState::RenewedAt(sent_at) => Some(sent_at + self.ttl - self.ttl / SAFETY_MARGIN_DIVISOR),
+            LeaseState::RenewedAt(sent_at) => Some(sent_at + self.ttl.saturating_sub(self.ttl / SAFETY_MARGIN_DIVISOR)),
             LeaseState::Gone => None,
         }
     }

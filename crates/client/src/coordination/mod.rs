@@ -5,9 +5,10 @@
 //! lost. A [`HeldLock`] is a lock that depends on a lease, with its fencing token.
 //!
 //! The client considers a lease lost a little before the viewleaders do: it counts from when the last successful
-//! renewal was sent. Still, a process that was suspended can act on a lock that it lost without noticing. Its writes
-//! are rejected if they carry the fencing token.
+//! renewal was sent, also while the machine sleeps. Still, a process that was suspended can act on a lock that it lost
+//! without noticing. Its writes are rejected if they carry the fencing token.
 
+mod boot_clock;
 mod claims;
 mod leader_connection;
 mod leases;
@@ -17,6 +18,7 @@ mod renewals;
 mod requests;
 mod wanted_locks;
 
+pub use boot_clock::BootInstant;
 pub use leases::{Lease, LeaseStatus};
 pub use locks::{HeldLock, LockObserver, LockRequest, LockStatus};
 pub use requests::Coordination;

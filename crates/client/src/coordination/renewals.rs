@@ -1,5 +1,6 @@
 //! The leases that a client renews, and when each is due.
 
+use super::boot_clock::{BootInstant, slept};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -13,13 +14,13 @@ const RENEWALS_MAX: usize = 5_000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LeaseState {
     /// A request that was sent at this time created or renewed it.
-    RenewedAt(Instant),
+    RenewedAt(BootInstant),
     Gone,
 }
 
 /// When to renew a lease that counts from `sent_at`.
-pub(super) fn renewal_due(sent_at: Instant, ttl: Duration) -> Instant {
-    sent_at + ttl / 3
+pub(super) fn renewal_due(sent_at: BootInstant, ttl: Duration) -> Instant {
+    sent_at.instant() + ttl / 3
 }
 
 /// Tells apart the values that renew one lease: a process may adopt a lease that it already has.
@@ -34,7 +35,7 @@ struct Renewed {
 
 /// A renewal on its way. Without leases, it only checks that the leader is there.
 pub(super) struct Renewal {
-    pub(super) sent_at: Instant,
+    pub(super) sent_at: BootInstant,
     keepers: Vec<Keeper>,
     pub(super) leases: Vec<u64>,
     pub(super) shortest_ttl: Option<Duration>,
@@ -44,6 +45,8 @@ pub(super) struct Renewal {
 pub(super) struct Renewals {
     leases: BTreeMap<Keeper, Renewed>,
     by_time: BTreeSet<(Instant, Keeper)>,
+    /// How long the machine had slept when the due times were last computed.
+    slept: Duration,
 }
 
 impl Renewals {
@@ -65,6 +68,16 @@ impl Renewals {
         Some(renewed)
     }
 
+    /// Moves the due times forward if the machine has slept since the last call.
+    pub(super) fn note_sleep(&mut self) {
+        if std::mem::replace(&mut self.slept, slept()) != self.slept {
+            self.by_time.clear();
+            for (keeper, Renewed { lease, ttl, state, .. }) in std::mem::take(&mut self.leases) {
+                self.begin(keeper, lease, ttl, state);
+            }
+        }
+    }
+
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.by_time.first().map(|(due_at, _)| *due_at)
     }
@@ -75,7 +88,7 @@ impl Renewals {
         let keepers: Vec<Keeper> = due.map(|(_, keeper)| *keeper).collect();
         let renewed = || keepers.iter().filter_map(|keeper| self.leases.get(keeper));
         let (leases, shortest_ttl) = (renewed().map(|it| it.lease.0).collect(), renewed().map(|it| it.ttl).min());
-        Renewal { sent_at: now, keepers, leases, shortest_ttl }
+        Renewal { sent_at: BootInstant::now(), keepers, leases, shortest_ttl }
     }
 
     pub(super) fn confirmed(&mut self, renewal: &Renewal, gone: &[u64]) {

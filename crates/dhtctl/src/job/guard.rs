@@ -3,6 +3,7 @@
 use super::orders::{self, Orders};
 use super::processes::{self, Processes};
 use clap::Parser;
+use client::BootInstant;
 use daemon::{Exit, Failure};
 use futures::FutureExt;
 use std::ffi::OsString;
@@ -11,7 +12,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep_until};
 
 /// The guard's first argument. It is also the name of its process, so that `killall dhtctl` spares it.
 pub(crate) const COMMAND: &str = "lock-guard";
@@ -51,7 +51,7 @@ async fn guard(flags: Flags) -> Result<Exit, Failure> {
     processes::adopt_orphans().map_err(cannot_run)?;
     let mut orders = orders::follow(&flags.orders).map_err(cannot_run)?;
     let mut child_ended = signal(SignalKind::child()).map_err(cannot_run)?;
-    if orders.borrow().safe_until <= Instant::now() {
+    if orders.borrow().safe_until <= BootInstant::now() {
         return Err(lost());
     }
     let mut job = Processes::start(program, arguments).map_err(cannot_run)?;
@@ -59,19 +59,19 @@ async fn guard(flags: Flags) -> Result<Exit, Failure> {
     let mut is_lost = false;
     while !job.has_ended() {
         let Orders { safe_until, stop } = *orders.borrow_and_update();
-        let notice_at = safe_until.checked_sub(Duration::from_millis(flags.notice_ms)).unwrap_or_else(Instant::now);
-        is_lost = notice_at <= Instant::now();
+        let notice_at = safe_until.checked_sub(Duration::from_millis(flags.notice_ms)).unwrap_or_else(BootInstant::now);
+        is_lost = notice_at <= BootInstant::now();
         if is_lost || stop {
             break;
         }
         tokio::select! {
             _ = child_ended.recv() => {}
             _ = orders.changed() => {}
-            () = sleep_until(notice_at) => {}
+            () = notice_at.reached() => {}
             Ok(()) = &mut signalled => break,
         }
     }
-    let status = job.end(Duration::from_millis(flags.grace_ms), || orders.borrow().safe_until).await;
+    let status = job.end(Duration::from_millis(flags.grace_ms), || orders.borrow().safe_until.instant()).await;
     status.filter(|_| !is_lost).map(processes::exit_code).ok_or_else(lost)
 }
 

@@ -1,5 +1,6 @@
 //! What the holder of a lock tells the guard of its job: lines on a pipe, which closes when the holder ends for any reason.
 
+use client::BootInstant;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -34,7 +35,7 @@ impl Order {
 /// What the guard has been told so far.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Orders {
-    pub(super) safe_until: Instant,
+    pub(super) safe_until: BootInstant,
     /// The holder wants the job to end, or has ended itself.
     pub(super) stop: bool,
 }
@@ -56,11 +57,11 @@ pub(super) fn follow(pipe: &Path) -> io::Result<watch::Receiver<Orders>> {
     Ok(orders)
 }
 
-fn read_time(line: &str) -> Option<Instant> {
+fn read_time(line: &str) -> Option<BootInstant> {
     let (left_ms, sent_ms) = line.split_once(' ')?;
-    let now = Instant::now();
+    let now = BootInstant::now();
     let waited_ms = wall_clock_ms().saturating_sub(sent_ms.parse().ok()?);
-    now.checked_add(Duration::from_millis(left_ms.parse::<u64>().ok()?.saturating_sub(waited_ms)))
+    Some(now + Duration::from_millis(left_ms.parse::<u64>().ok()?.saturating_sub(waited_ms)))
 }
 
 fn wall_clock_ms() -> u64 {
