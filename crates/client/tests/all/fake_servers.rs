@@ -374,6 +374,13 @@ impl v1::kv_server::Kv for FakeNode {
         let mut inbound = request.into_inner();
         let (batches, outbound) = mpsc::channel(4);
         let (epoch, subscribed) = (self.epoch, self.subscribed.clone());
+        // A node that refuses any request refuses subscriptions too.
+        let end = match (self.script)(&v1::Request::default()) {
+            Act::Answer(v1::Response { result: Some(v1::response::Result::Error(error)), .. }) => {
+                Some(v1::watch_part::End::Error(error))
+            }
+            _ => None,
+        };
         tokio::spawn(async move {
             let mut parts = Vec::new();
             loop {
@@ -383,7 +390,7 @@ impl v1::kv_server::Kv for FakeNode {
                         for asked in request.subscriptions {
                             subscribed.send(asked).ok();
                             let v1::Subscription { number: subscription, partition, after, .. } = asked;
-                            let part = v1::WatchPart { subscription, partition, after, through: after, ..Default::default() };
+                            let part = v1::WatchPart { subscription, partition, after, through: after, end: end.clone(), ..Default::default() };
                             parts.extend(vec![part; REPETITIONS]);
                         }
                     }

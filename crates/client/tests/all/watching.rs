@@ -1,10 +1,10 @@
 //! Watches while primaries change.
 
-use crate::fake_servers::{Act, storage_node, view, viewleader};
+use crate::fake_servers::{Act, refused, storage_node, view, viewleader};
 use client::{Client, Cursor, Options, WatchFrom, WatchTarget};
 use std::time::Duration;
 use tokio::sync::watch;
-use types::{PartitionId, Seq};
+use types::{ErrorCode, PartitionId, Seq};
 
 /// How often the view changes while a node sends without a pause.
 const VIEW_CHANGES: u64 = 20;
@@ -38,4 +38,18 @@ async fn a_watch_follows_the_primary_even_if_events_never_stop() {
         assert_eq!((subscribed.partition, subscribed.after), (0, 5));
     }
     taking.abort();
+}
+
+/// Guards against a watch that waits for ever, because its client has a view from before a cold copy was put back.
+#[tokio::test]
+async fn a_watch_finds_the_primary_of_a_cluster_that_is_behind_its_view() {
+    let (former, mut primary) =
+        (storage_node(3, |_| refused(ErrorCode::NotPrimary)), storage_node(3, |_| Act::Silence));
+    let (views, _) = watch::channel(view(9, &[(1, former.address()), (2, primary.address())]));
+    let leader = viewleader(&views);
+    let client = Client::connect(std::slice::from_ref(&leader.address), Options { timeout: TIMEOUT }).await.unwrap();
+    let cursor = Cursor::at([(PartitionId(0), Seq(5))]);
+    let _watch = client.watch(WatchTarget::Prefix("".into()), WatchFrom::After(cursor)).unwrap();
+    let subscribed = tokio::time::timeout(TIMEOUT, primary.subscriptions.recv()).await;
+    assert_eq!(subscribed.expect("no subscription at the primary").unwrap().after, 5);
 }

@@ -4,11 +4,13 @@ use super::cursor::LogPosition;
 use super::initial_values::InitialPages;
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{BootId, NodeId, PartitionId, Seq};
+use types::{BootId, Configuration, NodeId, PartitionId, Seq};
 
 /// The pauses before a partition is subscribed again.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// So many failures in a row take about a second.
+const PATIENT_FAILURES: u8 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Partition {
@@ -24,6 +26,8 @@ pub(super) struct Partition {
     pub(super) was_fed: bool,
     /// How many subscriptions have ended since the partition has reported something.
     pub(super) failures: u8,
+    /// How many replicas to skip in the search for the primary.
+    pub(super) skipped_replicas: u8,
 }
 
 /// P84 (cursors know their history): a node has refused the cursor. But so would a primary that was replaced and doesn't know it.
@@ -49,6 +53,17 @@ pub(super) struct Subscription {
 }
 
 impl Partition {
+    /// Where to subscribe.
+    pub(super) fn primary_in(&self, Configuration { replicas, .. }: &Configuration) -> Option<NodeId> {
+        replicas.iter().cycle().nth(self.skipped_replicas.into()).copied()
+    }
+
+    /// A node is not the primary, and has no newer view. If that lasts, the cluster may have been put back to an earlier epoch, whose
+    /// views the client ignores. So the other replicas are tried in turn.
+    pub(super) fn note_wrong_node(&mut self) {
+        self.skipped_replicas = self.skipped_replicas.wrapping_add(u8::from(self.failures >= PATIENT_FAILURES));
+    }
+
     /// Ends the subscription. Returns when to subscribe again.
     pub(super) fn unsubscribe(&mut self) -> Instant {
         let pause = PAUSE_MIN.saturating_mul(1 << self.failures.min(8)).min(PAUSE_MAX);

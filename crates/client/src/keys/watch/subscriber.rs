@@ -27,9 +27,6 @@ use wire::watches::window_bytes;
 /// How long a replaced primary that is alive may take to send its last position and end the subscription.
 const HANDOVER_MAX: Duration = Duration::from_millis(250);
 
-/// After so many refusals in a row by a node with an older view, the cluster may have been put back to an earlier state.
-const DOUBTED_AFTER_FAILURES: u8 = 8;
-
 /// The watch was dropped or has failed, so this task ends.
 #[derive(Debug)]
 struct Ended;
@@ -172,7 +169,7 @@ impl Subscriber {
             self.reporter.lag.note_not_live(id);
             // P42 (one history): a backup has its own check.
             let boot = if self.wanted.purpose == Purpose::Backup { BootId::UNKNOWN } else { partition.boot };
-            let primary = view.configuration(id).and_then(|configuration| configuration.primary());
+            let primary = view.configuration(id).and_then(|configuration| partition.primary_in(configuration));
             let Some(node) = primary.filter(|node| view.nodes.contains_key(node)) else {
                 self.unsubscribed.insert(id, now + PAUSE_MAX);
                 self.reporter.failures.note(id, now);
@@ -216,6 +213,9 @@ impl Subscriber {
     fn follow_view(&mut self, view: &Arc<View>) {
         let before = std::mem::replace(&mut self.view, view.clone());
         let now = Instant::now();
+        for change in view.changes_since(&before) {
+            self.partitions.get_mut(change.partition).into_iter().for_each(|partition| partition.skipped_replicas = 0);
+        }
         let subscribed_at = |id: PartitionId| Some(self.partitions.subscription(id)?.node);
         for change in view.changes_since(&before) {
             if subscribed_at(change.partition).is_some_and(|node| Some(node) != change.now.primary()) {
@@ -352,9 +352,11 @@ impl Subscriber {
             Some(End::Diverged(_)) => self.refused(id, true),
             Some(End::Error(error)) => {
                 tracing::debug!(partition = %id, message = error.message, "a subscription ended");
-                let is_beyond = ErrorCode::from_number(error.code) == ErrorCode::Invalid;
-                let is_put_back = epoch < self.view.epoch.0 && partition.failures == DOUBTED_AFTER_FAILURES;
-                self.refused(id, !is_backup && (is_beyond || is_put_back));
+                let code = ErrorCode::from_number(error.code);
+                if code == ErrorCode::NotPrimary && epoch <= self.view.epoch.0 {
+                    partition.note_wrong_node();
+                }
+                self.refused(id, code == ErrorCode::Invalid && !is_backup);
             }
             Some(End::Compacted(oldest)) => {
                 let why =
