@@ -5,10 +5,9 @@
 //! given out that position.
 
 use crate::partition_data::PartitionData;
-use crate::replica::Replica;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
-use types::{Batch, BootId, Change, Entry, ProtocolLevel, RecordKey, RecordKind, Seq};
+use types::{Batch, BootId, Change, Entry, RecordKey, RecordKind, Seq};
 
 const KEY: RecordKey = RecordKey { kind: RecordKind::Boot, name: Bytes::new() };
 
@@ -49,27 +48,14 @@ pub(crate) fn first_entry(
     Ok(Batch { changes: Vec::from_iter((data.boot != previous).then(change)), ..Batch::default() })
 }
 
-impl Replica {
-    /// Tells the boot ID of this start of the node, and the level of the view that follows. Terms record it once all replicas can
-    /// read the record.
-    pub fn set_boot(&mut self, boot: BootId, level: ProtocolLevel) {
-        self.local.own_boot = (level >= ProtocolLevel::V0_8).then_some(boot);
-    }
-
-    /// If this is the primary: the boot ID that goes with its positions.
-    pub fn boot(&self) -> BootId {
-        self.local.data.boot
-    }
-
-    /// Whether this primary knows that its log up to `position` is the one that the primary with this boot ID had.
-    pub fn continues(&self, position: Seq, boot: BootId) -> bool {
-        let PartitionData { log, committed, .. } = &self.local.data;
-        let Some(entries) = (position <= *committed).then(|| log.following(position, *committed)).flatten() else {
-            return false;
-        };
-        let mut term = None;
-        let first_entries = entries.filter(|entry| term.replace(entry.id.term) != Some(entry.id.term));
-        let mut earlier = first_entries.filter_map(Succession::in_entry).map(|succession| succession.previous);
-        boot == BootId::UNKNOWN || boot == self.boot() || earlier.any(|earlier| earlier == boot)
-    }
+/// Whether a primary with this data knows that its log up to `position` is the one that the primary with this boot ID had.
+pub(crate) fn continues(data: &PartitionData, position: Seq, boot: BootId) -> bool {
+    let Some(entries) = (position <= data.committed).then(|| data.log.following(position, data.committed)).flatten()
+    else {
+        return false;
+    };
+    let mut term = None;
+    let first_entries = entries.filter(|entry| term.replace(entry.id.term) != Some(entry.id.term));
+    let mut earlier = first_entries.filter_map(Succession::in_entry).map(|succession| succession.previous);
+    boot == BootId::UNKNOWN || boot == data.boot || earlier.any(|earlier| earlier == boot)
 }

@@ -8,9 +8,10 @@
 //! while ([`Settings::history_bytes_max`](crate::Settings::history_bytes_max)). After a restart or a snapshot there are
 //! none.
 
+use crate::boots;
 use crate::replica::{Replica, Role};
 use bytes::Bytes;
-use types::{Batch, BootId, Change, ErrorCode, Expiry, Lifetime, RecordKind, Seq};
+use types::{Batch, BootId, Change, ErrorCode, Expiry, Lifetime, ProtocolLevel, RecordKind, Seq};
 
 /// A change of a client's key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,6 +92,22 @@ impl Replica {
             found.through = seq;
         }
         Ok(found)
+    }
+
+    /// Tells the boot ID of this start of the node, and the level of the view that follows. Terms record it once all replicas can
+    /// read the record.
+    pub fn set_boot(&mut self, boot: BootId, level: ProtocolLevel) {
+        self.local.own_boot = (level >= ProtocolLevel::V0_8).then_some(boot);
+    }
+
+    /// If this is the primary: the boot ID that goes with its positions.
+    pub fn boot(&self) -> BootId {
+        self.local.data.boot
+    }
+
+    /// P84 (cursors know their history): whether this primary's log continues a position that came with this boot ID.
+    pub fn continues(&self, position: Seq, boot: BootId) -> bool {
+        boots::continues(&self.local.data, position, boot)
     }
 
     /// The last committed entry, if this replica serves clients.

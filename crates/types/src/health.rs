@@ -116,13 +116,6 @@ impl Usage {
     }
 }
 
-/// The names of the namespaces among these tasks, with their usage. The busiest comes first, and of idle ones the largest.
-pub fn busiest_namespaces(tasks: &[Task]) -> Vec<(&str, Usage)> {
-    let mut all: Vec<_> = tasks.iter().filter_map(|task| Some((task.name.as_str(), task.usage?))).collect();
-    all.sort_by_key(|(_, usage)| std::cmp::Reverse((usage.calls_per_minute(), usage.used_bytes)));
-    all
-}
-
 impl Task {
     /// Serving the etcd namespace with the task's name.
     pub const NAMESPACE: &str = "namespace";

@@ -11,17 +11,13 @@ mod browser_guard;
 #[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../../crates/http-front/src/conditions.rs"]
 mod conditions;
-#[path = "../../../../crates/http-front/src/watch/event_id.rs"]
-#[allow(dead_code, reason = "only its parser gets input from outside")]
-mod event_id;
 #[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../../crates/http-front/src/input.rs"]
 mod input;
 
 use browser_guard::HostNames;
-use event_id::Watched;
+use client::Cursor;
 use input::{DeleteBody, Listed, PutBody, ViewChangeBody, Wanted, cursor_of, key_of, parse};
-use types::{ClusterId, PartitionId};
 
 pub(super) const TARGET: Target = Target { name: "http_requests", seeds, check };
 
@@ -32,7 +28,9 @@ fn seeds() -> Vec<Vec<u8>> {
         r#"{"fence": "jobs:7", "if_value": "x"}"#,
         r#"{"view": "127.0.0.1:13800,127.0.0.1:13801", "repl-factor": 2, "causal-context": {}}"#,
         "\"7\"",
+        "c1_AQAAq80BAQIc8XhZAAUCgAAAAIAAAAEBAAIA8y6y-dr-",
         "00000000-0-1f.3.0.7",
+        "0:31,1:3",
         "prefix=user%2F&limit=4096&cursor=6b6579",
         "prefix=a&after=a1&before=a9&limit=10&descending=true&keys_only=true",
         "6b6579",
@@ -59,9 +57,8 @@ fn check(input: &[u8]) {
         let _refusal = browser_guard::refusal(&names, &Method::PUT, &Uri::from_static("/kvs/keys/k"), &headers);
     }
     let Ok(text) = std::str::from_utf8(input) else { return };
-    let watched = Watched { cluster: ClusterId(0), first: PartitionId(0), count: 4, count_before: 4 };
-    if let Some(cursor) = watched.parse(text) {
-        assert_eq!(watched.parse(&watched.id(&cursor)), Some(cursor));
+    if let Ok(cursor) = text.parse::<Cursor>().map(|cursor| cursor.to_string()) {
+        assert_eq!(cursor.parse::<Cursor>().map(|again| again.to_string()), Ok(cursor));
     }
     if let Some(key) = key_of(text) {
         assert_eq!(cursor_of(&key), text.to_lowercase());

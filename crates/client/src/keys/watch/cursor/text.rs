@@ -39,7 +39,7 @@ impl Packed {
             let index = boots.partition_point(|boot| *boot < at.boot);
             u128::from(at.seq.0 - lowest_seq) * boots.len() as u128 + index as u128
         };
-        let stretches = positions.chunk_by(|one, next| one.0 + 1 == next.0);
+        let stretches = positions.chunk_by(|one, next| next.0 - one.0 == 1);
         let stretches = stretches.map(|stretch| (stretch[0].0, stretch.iter().map(number).collect())).collect();
         let boots = boots.iter().map(|boot| boot.0.to_be_bytes()).collect();
         Packed { cluster, covers, lacks_values, lowest_seq, boots, stretches }
