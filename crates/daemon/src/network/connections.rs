@@ -117,6 +117,7 @@ pub struct Connection {
     unread: Option<u8>,
 }
 
+#[allow(clippy::large_enum_variant, reason = "a connection is open for nearly all its life")]
 enum State {
     /// The client has to begin, and may have to show a certificate.
     Opening(BoxFuture<'static, io::Result<tls::Stream<BoundedStream>>>),

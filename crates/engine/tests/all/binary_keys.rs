@@ -51,7 +51,7 @@ fn compare(engine: &dyn Engine, keyspace: Keyspace, rounds: Vec<Round>, selectio
     for (names, (from, to)) in rounds {
         write(engine, keyspace, &names, |name| Some(name.clone()));
         model.extend(names);
-        let deleted: Vec<Bytes> = model.extract_if(.., |name| (&from..&to).contains(&&*name)).collect();
+        let deleted: Vec<Bytes> = model.extract_if(.., |name| (&from..&to).contains(&name)).collect();
         write(engine, keyspace, &deleted, |_| None);
         for selection in selections {
             let is_within =

@@ -145,7 +145,8 @@ async fn a_cursor_file_misses_no_change_however_its_watch_ends() -> Result<()> {
     let other_cluster = Cursor::new(types::ClusterId(1), &WatchTarget::Prefix("KILL/".into()));
     std::fs::write(file("KILL"), other_cluster.to_string())?;
     run_refused(&leaders, &line, UNAVAILABLE, &["another cluster"])?;
-    run_refused(&leaders, "watch k --from 999999", UNAVAILABLE, &["not in the history"])?;
+    let errors = String::from_utf8(run(&leaders, "watch k --from 999999", UNAVAILABLE)?.stderr)?;
+    ensure!(errors.contains("not in the history"), "{errors}");
 
     put(&client, numbered("u/", 20)).await?;
     let line = format!("watch --prefix u/ --with-current --cursor {}", file("loading"));

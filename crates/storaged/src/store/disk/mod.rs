@@ -226,7 +226,13 @@ mod tests {
         for (epoch, level) in [(2, ProtocolLevel::V0_7), (3, ProtocolLevel::V0_8)] {
             let (disk, directory) = open(&config).await;
             let incarnation = disk.identity.incarnation;
-            let accepted = AcceptedIdentity { cluster: CLUSTER, node: NodeId(1), incarnation, accepted_at: Epoch(1) };
+            let accepted = AcceptedIdentity {
+                cluster: CLUSTER,
+                node: NodeId(1),
+                incarnation,
+                accepted_at: Epoch(1),
+                boot: types::BootId(7),
+            };
             let view = Arc::new(View { level, ..View::clone(&view(epoch)) });
             let joined = disk.join(&directory, &accepted, view).await.unwrap();
             assert_eq!(directory.level(), level);
