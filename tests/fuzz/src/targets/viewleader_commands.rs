@@ -94,6 +94,7 @@ pub(super) fn apply(mut state: ClusterState, mut coordination: Coordination, com
     state.directory_keys.clear();
     state.security = Security::default();
     state.users = Default::default();
+    state.restore_level(types::ProtocolLevel::V0_7);
     (state.version_offset, state.chosen_group_size) = (0, None);
     coordination.set_lease_owners(Default::default());
     coordination.set_lease_ages(Default::default());
