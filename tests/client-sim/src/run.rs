@@ -217,9 +217,9 @@ impl Stage {
             self.weather.clone().until(Instant::now() + WEATHER_TIME, FAILOVERS).await;
             self.ledger.close();
         };
-        let watchers = ["service/", "service/judge/"].into_iter().flat_map(|prefix| [(prefix, false), (prefix, true)]);
-        let watchers = watchers.map(|(prefix, resumes)| watches::take_breaks(&process, prefix, resumes));
-        tokio::join!(weather, keys::read_own_writes(judge), watches::write_bursts(judge), join_all(watchers));
+        let watchers = [("service/judge/", true), ("{one}/", false), ("all/", false)];
+        let watchers = watchers.map(|(prefix, resumes)| watches::take_breaks(&process, judge, prefix, resumes));
+        tokio::join!(weather, keys::read_own_writes(judge), join_all(watchers));
         Some(())
     }
 

@@ -148,14 +148,17 @@ pub(crate) async fn read_slowly(process: &Process) {
 }
 
 /// A program that takes no events for a while. Meanwhile, its watch stays open or is closed, to be resumed from its stored cursor.
-pub(crate) async fn take_breaks(process: &Process, prefix: &'static str, resumes: bool) {
+pub(crate) async fn take_breaks(process: &Process, writer: &Process, prefix: &'static str, resumes: bool) {
     let target = WatchTarget::Prefix(prefix.into());
     let mut cache = Cache { target: target.clone(), versions: BTreeMap::new() };
     let follow = async {
         let mut watch = process.client.watch(target.clone(), WatchFrom::Current)?;
         while process.goes_on() {
             cache.catch_up(process, &mut watch).await?;
-            let pause = sleep(NOTICED_WITHIN + process.world.between_ms(500, 2000));
+            let pause = async {
+                write_a_burst(writer, prefix).await;
+                sleep(NOTICED_WITHIN + process.world.between_ms(500, 2000)).await;
+            };
             if resumes {
                 let stored = watch.cursor().to_string();
                 drop(watch);
@@ -174,16 +177,13 @@ pub(crate) async fn take_breaks(process: &Process, prefix: &'static str, resumes
     }
 }
 
-/// Now and then writes more than fits into a watch's queue and the node's window.
-pub(crate) async fn write_bursts(process: &Process) {
-    while process.goes_on() {
-        for _ in 0..20 {
-            let key = format!("service/bulk/{}", process.world.below(8));
-            let put = process.client.put(key.clone(), vec![0; 100 << 10], Condition::None);
-            if let Some(PutOutcome::Done(written)) = process.call("a put", put).await {
-                locked(&process.ledger.writes).push(Write { key, version: written.version, at: Instant::now() });
-            }
+/// Writes more than fits into a watch's queue and the node's window.
+async fn write_a_burst(process: &Process, prefix: &str) {
+    for _ in 0..20 {
+        let key = format!("{prefix}bulk/{}", process.world.below(8));
+        let put = process.client.put(key.clone(), vec![0; 200 << 10], Condition::None);
+        if let Some(PutOutcome::Done(written)) = process.call("a put", put).await {
+            locked(&process.ledger.writes).push(Write { key, version: written.version, at: Instant::now() });
         }
-        process.world.pause(3000, 9000).await;
     }
 }

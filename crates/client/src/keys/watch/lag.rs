@@ -26,7 +26,10 @@ impl Lag {
     }
 
     pub(super) fn note_not_live(&mut self, partition: PartitionId) {
-        self.not_live.entry(partition).or_insert_with(|| Instant::now() + OUTDATED_AFTER);
+        // The news may have waited for as long as the task was blocked.
+        self.not_live
+            .entry(partition)
+            .or_insert_with(|| self.blocked.unwrap_or_else(|| Instant::now() + OUTDATED_AFTER));
     }
 
     pub(super) fn note_live(&mut self, partition: PartitionId) {
