@@ -177,7 +177,7 @@ pub(crate) async fn take_breaks(process: &Process, writer: &Process, prefix: &'s
     }
 }
 
-/// Writes more than fits into a watch's queue and the node's window.
+/// Writes more than fits into a watch's queue and the node's window, and so slowly that the node pauses the watch only after that.
 async fn write_a_burst(process: &Process, prefix: &str) {
     for _ in 0..20 {
         let key = format!("{prefix}bulk/{}", process.world.below(8));
@@ -185,5 +185,6 @@ async fn write_a_burst(process: &Process, prefix: &str) {
         if let Some(PutOutcome::Done(written)) = process.call("a put", put).await {
             locked(&process.ledger.writes).push(Write { key, version: written.version, at: Instant::now() });
         }
+        sleep(ms(100)).await;
     }
 }
