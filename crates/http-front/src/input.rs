@@ -130,7 +130,7 @@ fn fence<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Fen
     let Some(text) = Option::<String>::deserialize(deserializer)? else { return Ok(None) };
     let parts = text.rsplit_once(':').and_then(|(name, token)| Some((name, token.parse().ok()?)));
     let (name, token) = parts.ok_or_else(|| D::Error::custom("Fence is not NAME:TOKEN"))?;
-    Ok(Some(Fence { name: name.to_owned().into(), token: FencingToken(token) }))
+    Ok(Some(Fence::new(name.to_owned(), FencingToken(token))))
 }
 
 /// The last key in hexadecimal: it fits into every URL.
@@ -158,10 +158,7 @@ mod tests {
         assert_eq!(fence("{}"), Ok(None));
         assert_eq!(fence(r#"{"causal-context": {"a": [1]}}"#), Ok(None));
         assert_eq!(fence(r#"{"fence": null}"#), Ok(None));
-        assert_eq!(
-            fence(r#"{"fence": "jobs:eu:7"}"#),
-            Ok(Some(Fence { name: "jobs:eu".into(), token: FencingToken(7) }))
-        );
+        assert_eq!(fence(r#"{"fence": "jobs:eu:7"}"#), Ok(Some(Fence::new("jobs:eu", FencingToken(7)))));
         for wrong in [
             "fence=jobs:7",
             "[]",

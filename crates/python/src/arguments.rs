@@ -31,7 +31,7 @@ pub(crate) fn condition(given: Option<ConditionArgument>) -> Condition {
 }
 
 pub(crate) fn fence(given: FenceArgument) -> Option<Fence> {
-    given.map(|(name, token)| Fence { name: name.into(), token: FencingToken(token) })
+    given.map(|(name, token)| Fence::new(name, FencingToken(token)))
 }
 
 pub(crate) fn list_options((prefix, after, before, limit, descending, keys_only): ListArguments) -> ListOptions {

@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn different_requests_have_different_digests() {
         let put = write("a", MutationKind::Put("1".into()));
-        let fence = Some(Fence { name: "lock".into(), token: FencingToken(1) });
+        let fence = Some(Fence::new("lock", FencingToken(1)));
         let mutations = [
             write("b", MutationKind::Put("1".into())),
             write("a", MutationKind::Put("2".into())),

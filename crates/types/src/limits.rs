@@ -55,6 +55,8 @@ pub const LEASE_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 pub const LEASES_MAX: usize = 100_000;
 /// Longest name of a lock or of one of its clients, in bytes.
 pub const LOCK_NAME_BYTES_MAX: usize = 255;
+/// Most locks that one fence can name.
+pub const FENCE_LOCKS_MAX: usize = 10_000;
 /// Longest value that the holder of a lock can publish, in bytes.
 pub const LOCK_VALUE_BYTES_MAX: usize = 1024;
 /// Most clients waiting for one lock.

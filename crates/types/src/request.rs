@@ -68,8 +68,7 @@ pub struct Mutation {
     pub kind: MutationKind,
     /// The write only happens if this condition holds.
     pub condition: Condition,
-    /// The lock that the client believes it holds. The write is rejected if the partition has seen a newer token of
-    /// that lock, or knows that the grant has ended.
+    /// The lock that the client believes it holds. The write is refused if that grant has ended.
     pub fence: Option<Fence>,
 }
 
@@ -80,6 +79,29 @@ pub struct Fence {
     pub name: Bytes,
     /// The token; never 0.
     pub token: FencingToken,
+    /// The tokens of other locks that the client holds too. The request is also refused if one of these grants has ended.
+    pub others: Vec<FencingToken>,
+}
+
+impl Fence {
+    /// The fence of one grant.
+    pub fn new(name: impl Into<Bytes>, token: FencingToken) -> Fence {
+        Fence { name: name.into(), token, others: Vec::new() }
+    }
+
+    /// A fence that holds only while the grants of both do.
+    #[must_use]
+    pub fn and(mut self, other: &Fence) -> Fence {
+        self.others.extend(other.tokens().filter(|token| *token != self.token));
+        self.others.sort_unstable();
+        self.others.dedup();
+        self
+    }
+
+    /// The tokens of all its grants.
+    pub fn tokens(&self) -> impl Iterator<Item = FencingToken> + '_ {
+        std::iter::once(self.token).chain(self.others.iter().copied())
+    }
 }
 
 /// What a write does to its key.

@@ -162,8 +162,7 @@ pub struct Transaction {
     pub then: Vec<TransactionOperation>,
     /// The operations if a condition does not hold.
     pub otherwise: Vec<TransactionOperation>,
-    /// The lock that the client believes it holds. The transaction is rejected if one of its partitions has seen a
-    /// newer token of that lock.
+    /// The lock that the client believes it holds. The transaction is refused if that grant has ended.
     pub fence: Option<Fence>,
 }
 

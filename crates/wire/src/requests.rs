@@ -7,8 +7,8 @@ use crate::v1;
 use bytes::Bytes;
 use types::access::Action;
 use types::limits::{
-    COMPARED_VALUE_BYTES_MAX, KEY_BYTES_MAX, LOCK_NAME_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX,
-    TRANSACTION_RANGES_MAX, TTL_MAX, VALUE_BYTES_MAX,
+    COMPARED_VALUE_BYTES_MAX, FENCE_LOCKS_MAX, KEY_BYTES_MAX, LOCK_NAME_BYTES_MAX, TRANSACTION_BYTES_MAX,
+    TRANSACTION_KEYS_MAX, TRANSACTION_RANGES_MAX, TTL_MAX, VALUE_BYTES_MAX,
 };
 use types::{
     Condition, Fence, FencingToken, LeaseId, Lifetime, ListedRange, Mutation, MutationKind, OnFailure, PageQuery,
@@ -94,9 +94,13 @@ pub(crate) fn check_lifetime(lifetime: Lifetime) -> Result<(), Malformed> {
 }
 
 fn check_fence(fence: &Fence) -> Result<(), Malformed> {
-    if fence.name.is_empty() || fence.name.len() > LOCK_NAME_BYTES_MAX || fence.token.0 == 0 {
+    if fence.name.is_empty() || fence.name.len() > LOCK_NAME_BYTES_MAX || fence.tokens().any(|token| token.0 == 0) {
         let most = LOCK_NAME_BYTES_MAX;
         return Err(malformed(format!("a fence needs a lock name of 1 to {most} bytes and a nonzero token")));
+    }
+    if fence.others.len() >= FENCE_LOCKS_MAX {
+        let count = fence.others.len() + 1;
+        return Err(malformed(format!("the fence names {count} locks, the limit is {FENCE_LOCKS_MAX}; use fewer")));
     }
     Ok(())
 }
@@ -124,13 +128,15 @@ fn check_ranges(ranges: &[ListedRange]) -> Result<(), Malformed> {
 }
 
 pub fn fence_to_wire(fence: &Fence) -> v1::Fence {
-    v1::Fence { name: String::from_utf8_lossy(&fence.name).into_owned(), token: fence.token.0 }
+    let others = fence.others.iter().map(|token| token.0).collect();
+    v1::Fence { name: String::from_utf8_lossy(&fence.name).into_owned(), token: fence.token.0, others }
 }
 
 /// # Errors
 /// [`Malformed`] unless the name has 1 to 255 bytes and the token is nonzero.
 pub fn fence_from_wire(fence: v1::Fence) -> Result<Fence, Malformed> {
-    let fence = Fence { name: fence.name.into(), token: FencingToken(fence.token) };
+    let others = fence.others.into_iter().map(FencingToken).collect();
+    let fence = Fence { name: fence.name.into(), token: FencingToken(fence.token), others };
     check_fence(&fence).map(|()| fence)
 }
 

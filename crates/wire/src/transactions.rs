@@ -223,7 +223,7 @@ mod tests {
                 },
             ],
             otherwise: vec![TransactionOperation::Get { key: key("a") }],
-            fence: Some(Fence { name: key("lock"), token: FencingToken(7) }),
+            fence: Some(Fence::new(key("lock"), FencingToken(7))),
         };
         let wire = v1::Transact::from(transaction.clone());
         assert_eq!(Transaction::try_from(wire.clone()), Ok(transaction.clone()));

@@ -239,7 +239,7 @@ impl Client {
         }
         let age = if ctx.random.chance(300) { ctx.random.below(4) } else { 0 };
         let token = FencingToken((1 + ctx.now / GRANT).saturating_sub(age).max(1));
-        Some(Fence { name: Bytes::from_static(b"lock"), token })
+        Some(Fence::new(Bytes::from_static(b"lock"), token))
     }
 
     fn attempt(&mut self, ctx: &mut Context) {

@@ -70,7 +70,7 @@ pub fn fence(text: &str) -> Result<Fence, String> {
     if name.is_empty() || name.len() > LOCK_NAME_BYTES_MAX || token == 0 {
         return Err(invalid());
     }
-    Ok(Fence { name: Bytes::copy_from_slice(name.as_bytes()), token: FencingToken(token) })
+    Ok(Fence::new(Bytes::copy_from_slice(name.as_bytes()), FencingToken(token)))
 }
 
 /// The results of the branch that was carried out, each with the key of its step.

@@ -64,7 +64,7 @@ impl TransactionBuilder<'_> {
 
     /// Requires that no partition of the transaction has seen a newer token of this lock.
     pub fn fence(mut self, name: impl Into<Bytes>, token: FencingToken) -> Self {
-        self.transaction.fence = Some(Fence { name: name.into(), token });
+        self.transaction.fence = Some(Fence::new(name, token));
         self
     }
 

@@ -417,7 +417,7 @@ async fn a_stopping_shard_answers_waiting_writes() {
     let bench = Bench::serving().await;
     let mut fenced = put(1, 0, "key", "value");
     let ClientOperation::Mutate(mutation, ..) = &mut fenced.operation else { panic!("a put is a mutation") };
-    mutation.fence = Some(Fence { name: "lock".into(), token: FencingToken(7) });
+    mutation.fence = Some(Fence::new("lock", FencingToken(7)));
     bench.send(vec![fenced]).await;
     bench.hold_writes(false).await;
     bench.send(vec![put(2, 0, "key", "value")]).await;

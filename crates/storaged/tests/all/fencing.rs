@@ -23,7 +23,7 @@ fn put(asker: &mut Asker, lock: &str, token: u64) -> Operation {
         request: Some(asker.request_id()),
         ttl_ms: 0,
         lease: 0,
-        fence: Some(v1::Fence { name: lock.to_owned(), token }),
+        fence: Some(v1::Fence { name: lock.to_owned(), token, others: Vec::new() }),
     })
 }
 

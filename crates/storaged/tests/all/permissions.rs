@@ -116,7 +116,7 @@ async fn no_request_gets_around_a_prefix() {
             let (prefix, after) = (prefix.to_owned().into(), after.to_owned().into());
             Operation::Scan(v1::Scan { partition: 0, prefix, after, records_max: 9, ..Default::default() })
         };
-        let fence = Some(v1::Fence { name: "jobs".into(), token: 1 });
+        let fence = Some(v1::Fence { name: "jobs".into(), token: 1, others: Vec::new() });
         let others = [
             ("a simple read", get(SECRET)),
             ("several reads", Operation::Collect(v1::Collect { keys: vec!["app/x".into(), SECRET.into()] })),

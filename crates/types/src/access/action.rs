@@ -317,7 +317,7 @@ mod tests {
                         needed.push((change(writes), name));
                     }
                     Place::Fence if transaction.fence.is_none() => {
-                        transaction.fence = Some(Fence { name: key, token: FencingToken(1) });
+                        transaction.fence = Some(Fence::new(key, FencingToken(1)));
                         needed.push((Permission::Lock, name));
                     }
                     Place::Fence => {}
@@ -338,7 +338,7 @@ mod tests {
                 key: bytes(&name),
                 kind: MutationKind::Delete,
                 condition: if is_conditional { Condition::Present } else { Condition::None },
-                fence: is_fenced.then(|| Fence { name: bytes(&lock), token: FencingToken(1) }),
+                fence: is_fenced.then(|| Fence::new(bytes(&lock), FencingToken(1))),
             };
             let allow = |permission, name: &str| permissions.allow(permission, name.as_bytes());
             let allowed = allow(Permission::Write, &name)

@@ -78,7 +78,7 @@ async fn count_once(process: &Process) -> Option<()> {
     process.compare_clocks(&lease).await;
     let held = process.lock("counter", &lease, ms(3000)).await.ok()?;
     locked(&ledger.counter).holders.push(Arc::downgrade(&lease));
-    let fence = Fence { name: held.name.into(), token: held.token };
+    let fence = Fence::new(held.name, held.token);
     let work = async {
         let next: u64 =
             match process.try_call("a fenced read", client.get_fenced("counter", Some(fence.clone()))).await.ok()? {

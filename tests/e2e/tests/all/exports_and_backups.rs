@@ -301,7 +301,7 @@ async fn restore(playground: &Playground, backups: &Path, token: u64) -> Result<
     let is_right = |ttl_ms| (day_ms - 600_000..=day_ms).contains(&ttl_ms);
     ensure!(matches!(expiring, Some(Lifetime::Milliseconds(ttl_ms)) if is_right(ttl_ms)), "{expiring:?}");
 
-    let fence = |token| Some(Fence { name: "jobs".into(), token: FencingToken(token) });
+    let fence = |token| Some(Fence::new("jobs", FencingToken(token)));
     let stale = client.put_fenced("job", "stale", Condition::None, fence(token)).await;
     // The token is never confirmed, so the client tries until its time is up.
     ensure!(matches!(stale, Err(Error::NotDone { .. } | Error::Unknown { .. })), "{stale:?}");

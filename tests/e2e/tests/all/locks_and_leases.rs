@@ -159,7 +159,7 @@ async fn fences_move_with_their_partitions() -> Result<()> {
 async fn move_fences(playground: &Playground) -> Result<()> {
     let leaders = playground.leaders()?;
     let client = Client::connect(&leaders, Options::default()).await?;
-    let fence = |token| Some(Fence { name: "jobs".into(), token: FencingToken(token) });
+    let fence = |token| Some(Fence::new("jobs", FencingToken(token)));
     // Partitions believe only tokens that were issued: here, 1 to 8.
     for job in 1..=8 {
         run(&leaders, &format!("lock_get job-{job} ann"), 0)?;

@@ -17,7 +17,7 @@ pub(super) const TARGET: Target = Target { name: "client_requests", seeds, check
 fn seeds() -> Vec<Vec<u8>> {
     let key = Bytes::from_static(b"key");
     let (id, stamp) = (RequestId { client: 7, counter: 8 }, Stamp(1_700_000_000_000));
-    let fence = Some(Fence { name: "jobs".into(), token: FencingToken(7) });
+    let fence = Some(Fence::new("jobs", FencingToken(7)));
     let mutate = |kind, condition| {
         ClientOperation::Mutate(Mutation { key: key.clone(), kind, condition, fence: fence.clone() }, id, stamp)
     };

@@ -75,7 +75,7 @@ impl Node {
     /// Uses everything that hidden records are for.
     fn work(&mut self) {
         let key = Bytes::from_static(b"key");
-        let fence = Some(Fence { name: "jobs".into(), token: FencingToken(7) });
+        let fence = Some(Fence::new("jobs", FencingToken(7)));
         let lifetime = Lifetime::Milliseconds(5_000);
         for (counter, kind) in (1..).zip([
             MutationKind::Put("value".into()),

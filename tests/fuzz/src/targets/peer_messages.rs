@@ -39,7 +39,7 @@ fn seeds() -> Vec<Vec<u8>> {
         conditions: vec![("key".into(), Condition::Present)],
         then: vec![(3, TransactionOperation::Put { key: "key".into(), value: "value".into() })],
         otherwise: vec![(0, TransactionOperation::Get { key: "key".into() })],
-        fence: Some(Fence { name: "jobs".into(), token: FencingToken(7) }),
+        fence: Some(Fence::new("jobs", FencingToken(7))),
     };
     let age = Age { stamp: Stamp(5), request: RequestId { client: 6, counter: 7 } };
     let result = PartResult { holds: true, then: vec![(3, OperationResult::NotFound)], otherwise: Vec::new() };

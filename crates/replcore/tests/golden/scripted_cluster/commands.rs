@@ -632,7 +632,7 @@ fn by_first_letter(transaction: &Transaction) -> Vec<(PartitionId, TransactionPa
 fn fence(text: Option<&str>) -> Result<Option<Fence>, Box<dyn std::error::Error>> {
     let Some(text) = text else { return Ok(None) };
     let (name, token) = text.split_once('-').ok_or("a fence is NAME-TOKEN")?;
-    Ok(Some(Fence { name: name.to_owned().into(), token: FencingToken(token.parse()?) }))
+    Ok(Some(Fence::new(name.to_owned(), FencingToken(token.parse()?))))
 }
 
 fn proposal(id: u64, mutation: Mutation, stamp_ms: Option<u64>, forget_ms: Option<u64>) -> Proposal {

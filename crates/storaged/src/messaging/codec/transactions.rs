@@ -107,7 +107,7 @@ pub(crate) fn wire_bytes(message: &v1::BetweenPartitions) -> usize {
         Some(Wire::Prepare(prepare)) => {
             let steps = prepare.then.iter().chain(&prepare.otherwise).map(step).sum::<usize>();
             OVERHEAD_BYTES
-                + prepare.fence.as_ref().map_or(0, |fence| fence.name.len() + 12)
+                + prepare.fence.as_ref().map_or(0, |fence| fence.name.len() + 12 * (1 + fence.others.len()))
                 + steps
                 + prepare.conditions.iter().map(condition).sum::<usize>()
         }
@@ -129,7 +129,7 @@ mod tests {
             conditions: vec![(key.clone(), Condition::Present)],
             then: vec![(3, TransactionOperation::Put { key: key.clone(), value: key.clone() })],
             otherwise: vec![(0, TransactionOperation::Get { key: key.clone() })],
-            fence: Some(Fence { name: key, token: FencingToken(7) }),
+            fence: Some(Fence::new(key, FencingToken(7))),
         };
         let age = Age { stamp: Stamp(5), request: RequestId { client: 6, counter: 7 } };
         let result = PartResult { holds: true, then: vec![(3, OperationResult::NotFound)], otherwise: Vec::new() };

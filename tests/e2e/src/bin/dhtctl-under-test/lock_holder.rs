@@ -44,7 +44,7 @@ async fn hold_and_write() -> Result<()> {
 /// Writes until another client has used a newer token.
 async fn write(client: &Client, lock: &str, token: FencingToken, keys: &[String]) -> Result<()> {
     for key in keys.iter().cycle() {
-        let fence = Fence { name: lock.to_owned().into(), token };
+        let fence = Fence::new(lock.to_owned(), token);
         match client.put_fenced(key.clone(), token.0.to_string(), Condition::None, Some(fence)).await {
             Ok(PutOutcome::Done(written)) => tell(&format!("wrote {key} {} {}", written.version.0, token.0))?,
             Ok(PutOutcome::ConditionFailed(_)) => anyhow::bail!("there was no condition"),
