@@ -145,7 +145,9 @@ pub async fn insist<T>(mut ask: impl AsyncFnMut() -> Result<T, Error>) -> Result
 /// If that takes a minute.
 pub async fn await_health(client: &Client) -> Result<()> {
     let mut last = String::new();
-    for _ in 0..3000 {
+    let mut paused = Duration::ZERO;
+    while paused < Duration::from_secs(60) {
+        let asked = Instant::now();
         match client.status().await {
             Ok(status) => {
                 let behind = status.without_quorum.len() + status.not_serving.len() + status.under_replicated.len();
@@ -157,7 +159,10 @@ pub async fn await_health(client: &Client) -> Result<()> {
             }
             Err(error) => last = error.to_string(),
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        // For a status, the leader asks every server. One after the other would keep a slow cluster from recovering.
+        let pause = (asked.elapsed() * 4).clamp(Duration::from_millis(20), Duration::from_secs(2));
+        tokio::time::sleep(pause).await;
+        paused += pause;
     }
     anyhow::bail!("the cluster does not become healthy: {last}")
 }

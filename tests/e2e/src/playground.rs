@@ -95,7 +95,8 @@ impl Playground {
         while !printed.contains("setr") {
             if output.read_line(&mut printed)? == 0 {
                 child.stderr.take().context("stderr is piped")?.read_to_string(&mut printed)?;
-                bail!("the playground ended before it was ready:\n{printed}");
+                let logs = Playground { child, directory, restarts: false }.log_tails();
+                bail!("the playground ended before it was ready:\n{printed}{logs}");
             }
         }
         // Keep reading, so that the pipes don't fill up.
@@ -243,9 +244,13 @@ fn alive(pid: i32) -> bool {
 /// After 30 seconds, or if `condition` fails.
 pub fn await_condition(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(30);
-    while !condition()? {
+    loop {
+        let asked = Instant::now();
+        if condition()? {
+            return Ok(());
+        }
         ensure!(Instant::now() < deadline, "not within 30 s: {what}");
-        std::thread::park_timeout(Duration::from_millis(5));
+        // Many conditions start dhtctl. One after the other, they would take a whole core from the servers.
+        std::thread::park_timeout((asked.elapsed() * 3).clamp(Duration::from_millis(5), Duration::from_millis(250)));
     }
-    Ok(())
 }

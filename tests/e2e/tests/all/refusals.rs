@@ -46,7 +46,7 @@ fn done(command: &mut Command) -> Result<Output> {
 #[test]
 #[ignore = "slow"]
 fn wrong_input_is_refused() -> Result<()> {
-    let playground = Playground::start(&[], &[])?;
+    let playground = Playground::start(&["--leaders", "1"], e2e::FEW_PARTITIONS)?;
     let leaders = playground.leaders()?;
     let directory = tempfile::tempdir()?;
     let too_long = directory.path().join("value");
@@ -198,7 +198,7 @@ fn flip(path: &Path, at: u64) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_full_disk_ends_the_node() -> Result<()> {
-    let playground = Playground::start(&[], &[])?;
+    let playground = Playground::start(&["--leaders", "1"], &[])?;
     let leaders = playground.leaders()?;
     let client = Client::connect(&leaders, Options::default()).await?;
     let victim = playground.of(Role::Storaged)?.remove(0);

@@ -22,7 +22,7 @@ fn value(number: u64) -> String {
 /// A cluster whose first keys are no longer in any write-ahead log. Its nodes verify by themselves as `every` says.
 async fn filled(arguments: &[&str], every: &str) -> Result<(Playground, Client)> {
     let variables = [("DHT_SEGMENT_SIZE", "512KiB"), ("DHT_PARTITIONS", "16"), ("DHT_VERIFY_EVERY", every)];
-    let playground = Playground::start(arguments, &variables)?;
+    let playground = Playground::start(&[&["--leaders", "1"], arguments].concat(), &variables)?;
     let client = Client::connect(&playground.leaders()?, Options::default()).await?;
     let put = |number| client.put(format!("key {number}"), value(number), Condition::None);
     stream::iter((0..KEYS).map(put)).buffered(32).try_for_each(|_| async { Ok(()) }).await?;
