@@ -1,17 +1,17 @@
-//! The names of version 0.1, so that its programs still compile.
+//! The names of earlier versions, so that their programs still compile.
 
 #![allow(deprecated, missing_docs, clippy::missing_errors_doc, reason = "each name points to its successor")]
 
 use crate::coordination::{Coordination, HeldLock, Lease, LockObserver, LockRequest};
 use crate::error::Error;
 use crate::keys::client::Client;
-use crate::keys::outcome::PutOutcome;
+use crate::keys::outcome::{PutOutcome, Transacted};
 use crate::keys::scan::ScanItem;
 use crate::keys::watch::{ViewWatch, WatchTarget};
 use crate::transport::node_streams::PendingResponse;
 use bytes::Bytes;
 use std::time::Duration;
-use types::{Condition, Fence, LeaseId};
+use types::{Condition, Fence, LeaseId, Transaction};
 
 #[deprecated(since = "0.2.0", note = "use `LockRequest`")]
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,6 +47,11 @@ pub type WatchViews = ViewWatch;
 pub type WatchWhat = WatchTarget;
 
 impl Client {
+    #[deprecated(since = "0.8.0", note = "use `transact`")]
+    pub async fn transact_all_or_nothing(&self, transaction: Transaction) -> Result<Transacted, Error> {
+        self.transact(transaction).await
+    }
+
     #[deprecated(since = "0.2.0", note = "use `put_with_ttl`")]
     pub async fn put_expiring(
         &self,

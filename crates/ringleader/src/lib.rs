@@ -47,6 +47,23 @@
 //! # }
 //! ```
 //!
+//! # Locks
+//!
+//! A lock offers a client whose writes take effect only while the lock is held, however long the program is paused:
+//!
+//! ```no_run
+//! # use ringleader::{Client, Condition, Coordination, Error, LockRequest};
+//! # use std::time::Duration;
+//! # async fn nightly(client: Client) -> Result<(), Error> {
+//! let coordination = Coordination::through(client.leaders().clone(), client.timeout())?;
+//! let lease = coordination.grant(Duration::from_secs(10)).await?;
+//! let holder = coordination.lock("nightly", &lease, LockRequest::new("host-a")).await?.fenced(&client);
+//! holder.put("report", "done", Condition::None).await?;
+//! lease.revoke().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Lists, scans and TTLs
 //!
 //! [`Client::list`] shows up to 10,000 keys at one instant. A scan has no limit, but is not a snapshot:

@@ -4,10 +4,11 @@ use super::claims::Claim;
 use super::leases::Lease;
 use super::requests::{Call, Coordination, mismatch};
 use crate::error::Error;
+use crate::keys::client::Client;
 use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{ErrorCode, FencingToken, LeaseId};
+use types::{ErrorCode, Fence, FencingToken, LeaseId};
 use wire::v1;
 use wire::v1::coordination_reply::Reply;
 use wire::v1::coordination_request::Request;
@@ -25,6 +26,13 @@ pub struct LockRequest {
     pub wait: Option<Duration>,
 }
 
+impl LockRequest {
+    /// Waits for as long as it takes, publishes no value, and ends with the lease.
+    pub fn new(client: impl Into<String>) -> LockRequest {
+        LockRequest { client: client.into(), ends_with_lease: true, value: Bytes::new(), wait: None }
+    }
+}
+
 /// A lock that was acquired. It is not released when this value is dropped.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HeldLock {
@@ -34,6 +42,20 @@ pub struct HeldLock {
     pub client: String,
     /// Greater than the token of every earlier holder of this lock.
     pub token: FencingToken,
+}
+
+impl HeldLock {
+    /// A client whose writes take effect only while this grant lasts; see [`Client::with_fence`]. `client` must be of the lock's
+    /// cluster. If it is that of another lock, both locks count.
+    #[must_use]
+    pub fn fenced(&self, client: &Client) -> Client {
+        client.with_fence(self.fence())
+    }
+
+    /// The lock's name and token, for example for another process.
+    pub fn fence(&self) -> Fence {
+        Fence::new(self.name.clone(), self.token)
+    }
 }
 
 /// A lock as the leading viewleader knows it.

@@ -30,9 +30,9 @@ use types::{
 /// # Errors
 /// One line that says what is wrong, and where.
 pub fn transaction(text: &[u8]) -> Result<Transaction, String> {
-    match transaction_request(text, OnFailure::Continue)? {
-        (transaction, OnFailure::Continue) => Ok(transaction),
-        (_, OnFailure::Cancel) => Err("this program does not support `all_or_nothing`".to_owned()),
+    match transaction_request(text, OnFailure::Cancel)? {
+        (transaction, OnFailure::Cancel) => Ok(transaction),
+        (_, OnFailure::Continue) => Err("this program makes no partial commits; leave `all_or_nothing` out".to_owned()),
     }
 }
 
@@ -309,7 +309,7 @@ mod tests {
             (r#"{"then": [{"get": "a", "delete": "a"}]}"#, "a step is"),
             (r#"{"then": [{"set": "a", "value": "1", "by": 2}]}"#, "a step is"),
             (r#"{"then": [{"set": "a", "value": "1", "ttl_ms": 0}]}"#, "nonzero"),
-            (r#"{"all_or_nothing": true}"#, "does not support"),
+            (r#"{"all_or_nothing": false}"#, "no partial commits"),
             (r#"{"then": [{"setrange": "a", "value": "1"}]}"#, "a step is"),
             (r#"{"then": [{"expire": "a", "ttl_ms": 0}]}"#, "nonzero"),
             (r#"{"then": [{"incr": "a", "by": "2"}]}"#, "invalid type"),

@@ -94,6 +94,10 @@ async fn keep_credentials(leaders: Leaders) {
 pub struct Client {
     inner: Arc<Inner>,
     pub(crate) hides_namespaces: bool,
+    /// See [`Client::with_fence`].
+    pub(crate) fence: Option<Arc<Fence>>,
+    /// A [`Tx`](crate::Tx) reads through it, so it works inside the transaction's function.
+    pub(crate) belongs_to_tx: bool,
     limit: TimeLimit,
 }
 
@@ -146,7 +150,8 @@ impl Client {
             watch_streams: WatchStreams::default(),
             _view_tasks: view_tasks,
         };
-        Ok(Client { inner: Arc::new(inner), hides_namespaces: false, limit: TimeLimit::EachRequest })
+        let (inner, limit) = (Arc::new(inner), TimeLimit::EachRequest);
+        Ok(Client { inner, hides_namespaces: false, fence: None, belongs_to_tx: false, limit })
     }
 
     /// A client whose scans, counts, watches and deletes of prefixes leave out the keys of
@@ -161,19 +166,21 @@ impl Client {
         Client { limit: TimeLimit::Since(Instant::now()), ..self.clone() }
     }
 
-    /// For reads that go on as long as any of them is answered.
+    /// For reads that go on as long as any of them is answered. They may outlast a lock, so they have no fence.
     pub(crate) fn while_progressing(&self) -> Client {
-        Client { limit: TimeLimit::while_progressing(), ..self.clone() }
+        Client { limit: TimeLimit::while_progressing(), fence: None, ..self.clone() }
     }
 
-    /// Reads a key. Linearizable: the result includes every write that was acknowledged before the call. A lock's holder
-    /// that will write the key needs [`Client::get_fenced`].
+    /// Reads a key. Linearizable: the result includes every write that was acknowledged before the call.
     ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::NotBootstrapped`], [`Error::NotDone`].
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Found>, Error> {
         let key = key.into();
         check_key(&key).map_err(|error| Error::Invalid(error.to_string()))?;
+        if let Some(fence) = self.fence_of_read(None) {
+            return Ok(Box::pin(self.read_together_fenced(&[key], Some(fence))).await?.pop().flatten());
+        }
         match self.request(ClientOperation::Get(key)).await? {
             Answer::Found(found) => Ok(Some(found)),
             Answer::NotFound => Ok(None),
@@ -194,8 +201,8 @@ impl Client {
         self.put_kind(key.into(), MutationKind::Put(value.into()), condition, None).await
     }
 
-    /// As [`Client::put`], on behalf of a lock holder. Fails once the key's partition has seen a newer token of the lock,
-    /// with a fenced write or [read](Client::get_fenced).
+    /// As [`Client::put`], on behalf of a lock holder. Fails once the grant has ended. [`Client::with_fence`] gives all
+    /// writes a fence.
     ///
     /// # Errors
     /// Also [`Error::Fenced`].
@@ -330,6 +337,7 @@ impl Client {
         fence: Option<Fence>,
     ) -> Result<Answer, Error> {
         check_key(&key).map_err(|error| Error::Invalid(error.to_string()))?;
+        let fence = self.fence_of_write(fence);
         let token = fence.as_ref().map_or(FencingToken(0), |fence| fence.token);
         let (id, stamp) = self.new_request_id();
         match self.request(ClientOperation::Mutate(Mutation { key, kind, condition, fence }, id, stamp)).await? {
@@ -353,6 +361,11 @@ impl Client {
             Answer::Page(page) => Ok(page),
             other => Err(other.mismatch()),
         }
+    }
+
+    /// All clones have the same.
+    pub(crate) fn id(&self) -> u64 {
+        self.inner.id
     }
 
     pub(crate) fn views(&self) -> &Arc<ViewCache> {
@@ -385,6 +398,7 @@ impl Client {
 
     /// Sends a request and repeats it until it is settled.
     pub(crate) async fn request(&self, operation: ClientOperation) -> Result<Answer, Error> {
+        self.check_outside_function()?;
         let inner = &self.inner;
         let limit = (inner.options.timeout, &self.limit);
         let outcome = RetriedRequest::new(&inner.views, operation, limit, &inner.clock).run().await;

@@ -1,6 +1,7 @@
 //! Reads, writes, transactions, lists, scans and watches. Begin with [`client`]; [`retry`] decides what the caller is told.
 
 pub(crate) mod client;
+mod fences;
 pub(crate) mod functions;
 mod heads;
 pub(crate) mod list;

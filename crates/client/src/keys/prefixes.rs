@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::keys::client::Client;
 use crate::keys::outcome::DeleteOutcome;
 use bytes::Bytes;
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::task::JoinSet;
 use types::limits::{PAGE_RECORDS_MAX, VALUE_BYTES_MAX};
@@ -27,6 +27,7 @@ impl Client {
     /// # Errors
     /// As [`Client::get`].
     pub async fn count(&self, prefix: impl Into<Bytes>) -> Result<u64, Error> {
+        self.check_outside_function()?;
         self.pages_of_keys(prefix.into(), RangePurpose::Count)
             .try_fold(0, async |count, part| Ok(count + part.count))
             .await
@@ -35,39 +36,52 @@ impl Client {
     /// Deletes the keys that begin with `prefix`, one by one, and returns their number. Keys that are written meanwhile may stay.
     ///
     /// # Errors
-    /// As [`Client::delete`]; [`Error::Unknown`] if some keys may be gone. It is safe to repeat the call.
+    /// As [`Client::delete_fenced`]; [`Error::Unknown`] if some keys may be gone. It is safe to repeat the call.
     pub async fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Result<u64, Error> {
-        let has_begun = AtomicBool::new(false);
+        self.check_outside_function()?;
+        let (has_begun, is_fenced) = (AtomicBool::new(false), AtomicBool::new(false));
         let keys = self
             .pages_of_keys(prefix.into(), RangePurpose::Scan)
             .map_ok(|part| stream::iter(part.page.items).map(|item| Ok(item.name)))
-            .try_flatten();
+            .try_flatten()
+            .take_while(|_| future::ready(!is_fenced.load(Ordering::Relaxed)));
         let deletes = keys.map_ok(|key| {
             has_begun.store(true, Ordering::Relaxed);
             self.delete_for_certain(key)
         });
         let mut deletes = Box::pin(deletes.try_buffer_unordered(DELETES_MAX));
-        let mut deleted = 0;
-        loop {
+        let (mut deleted, mut fenced) = (0, None);
+        let error = loop {
             match deletes.try_next().await {
                 Ok(Some(existed)) => deleted += u64::from(existed),
-                Ok(None) => return Ok(deleted),
-                Err(error) if !has_begun.load(Ordering::Relaxed) => return Err(error),
-                Err(error) => {
-                    let message = format!("at least {deleted} keys are deleted, and others may be left ({error})");
-                    return Err(match error {
-                        Error::NotDone { code: code @ ErrorCode::Refused, .. } => Error::NotDone { code, message },
-                        _ => Error::Unknown { message },
-                    });
+                // The deletes that are under way tell whether anything was changed.
+                Err(error @ Error::Fenced { .. }) => {
+                    is_fenced.store(true, Ordering::Relaxed);
+                    fenced = Some(error);
                 }
+                Ok(None) => match fenced {
+                    None => return Ok(deleted),
+                    Some(error) if deleted == 0 => return Err(error),
+                    Some(error) => break error,
+                },
+                Err(error) if !has_begun.load(Ordering::Relaxed) => return Err(error),
+                Err(error) => break error,
             }
-        }
+        };
+        let message = format!("at least {deleted} keys are deleted, and others may be left ({error})");
+        Err(match error {
+            Error::NotDone { code: code @ ErrorCode::Refused, .. } => Error::NotDone { code, message },
+            _ => Error::Unknown { message },
+        })
     }
 
     /// Returns whether the key existed.
     async fn delete_for_certain(&self, key: Bytes) -> Result<bool, Error> {
         match self.delete(key.clone(), Condition::None).await {
-            Err(Error::Unknown { .. }) => self.delete(key, Condition::None).await.map(|_| true),
+            Err(unknown @ Error::Unknown { .. }) => match self.delete(key, Condition::None).await {
+                Err(Error::Fenced { .. }) => Err(unknown),
+                outcome => outcome.map(|_| true),
+            },
             outcome => Ok(outcome? != DeleteOutcome::NotFound),
         }
     }

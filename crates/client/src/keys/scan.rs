@@ -164,6 +164,7 @@ impl Scan {
     /// # Errors
     /// As [`Client::get`]. Calling `next` again continues the scan and repeats the failed request.
     pub async fn next(&mut self) -> Result<Option<ScanItem>, Error> {
+        self.client.check_outside_function()?;
         loop {
             if self.options.limit.is_some_and(|limit| self.returned >= limit) {
                 return Ok(None);

@@ -1,6 +1,6 @@
 //! Transactions: several keys change together, or none does.
 //!
-//! [`Client::transaction`] builds a transaction, and [`Client::transact_all_or_nothing`] executes one.
+//! [`Client::transaction`] builds a transaction, and [`Client::transact`] executes one.
 //! [`Client::run_transaction`] is for changes that depend on the current values.
 //!
 //! A transaction that conflicts with another one is repeated under the same request ID until its time is up. Then it is
@@ -12,6 +12,7 @@
 
 use crate::error::Error;
 use crate::keys::client::Client;
+use crate::keys::fences::both;
 use crate::keys::outcome::{CollectedKey, Found, Transacted};
 use crate::keys::retry::Answer;
 use bytes::Bytes;
@@ -62,9 +63,9 @@ impl TransactionBuilder<'_> {
         self
     }
 
-    /// Requires that no partition of the transaction has seen a newer token of this lock.
+    /// Requires that this grant of a lock has not ended. If it is called several times, all count.
     pub fn fence(mut self, name: impl Into<Bytes>, token: FencingToken) -> Self {
-        self.transaction.fence = Some(Fence::new(name, token));
+        self.transaction.fence = Some(both(Fence::new(name, token), self.transaction.fence.as_ref()));
         self
     }
 
@@ -109,7 +110,7 @@ impl TransactionBuilder<'_> {
         self
     }
 
-    /// The transaction, for [`Client::transact_all_or_nothing`].
+    /// The transaction, for [`Client::transact`].
     pub fn build(self) -> Transaction {
         self.transaction
     }
@@ -117,9 +118,9 @@ impl TransactionBuilder<'_> {
     /// Executes the transaction, all or nothing.
     ///
     /// # Errors
-    /// As [`Client::transact_all_or_nothing`].
+    /// As [`Client::transact`].
     pub async fn commit(self) -> Result<Transacted, Error> {
-        self.client.transact_all_or_nothing(self.transaction).await
+        self.client.transact(self.transaction).await
     }
 }
 
@@ -132,33 +133,35 @@ impl Client {
     /// Executes a transaction: all steps of one branch, or nothing.
     ///
     /// # Errors
-    /// As [`Client::transact`]; [`Error::Invalid`] if an edit can't be applied, such as an increment of a text. Storage nodes
-    /// of version 0.2 refuse all such transactions that have edits.
-    pub async fn transact_all_or_nothing(&self, transaction: Transaction) -> Result<Transacted, Error> {
+    /// [`Error::Invalid`] if it exceeds a limit, or if an edit can't be applied, such as an increment of a text;
+    /// [`Error::NotBootstrapped`]; [`Error::NotDone`], with [`ErrorCode::Conflict`](types::ErrorCode::Conflict) if other
+    /// transactions were in the way until the time was up; [`Error::Unknown`]; [`Error::Fenced`].
+    pub async fn transact(&self, transaction: Transaction) -> Result<Transacted, Error> {
         let on_failure = all_or_nothing(&transaction);
         self.execute(transaction, on_failure, Vec::new(), None).await
     }
 
-    /// Executes one branch of a transaction at one instant. An edit that can't be applied has the result
-    /// [`OperationResult::Refused`], and **the other steps take effect**. Most callers want [`Client::transact_all_or_nothing`].
+    /// As [`Client::transact`], but an edit that can't be applied has the result [`OperationResult::Refused`], and the other
+    /// steps take effect.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if it exceeds a limit; [`Error::NotBootstrapped`]; [`Error::NotDone`], with
-    /// [`ErrorCode::Conflict`](types::ErrorCode::Conflict) if other transactions were in the way until the time was up; [`Error::Unknown`];
-    /// [`Error::Fenced`].
-    pub async fn transact(&self, transaction: Transaction) -> Result<Transacted, Error> {
+    /// The other errors of [`Client::transact`].
+    pub async fn transact_partially(&self, transaction: Transaction) -> Result<Transacted, Error> {
         self.execute(transaction, OnFailure::Continue, Vec::new(), None).await
     }
 
     /// It is one more condition that the ranges are unchanged. With the `stamp` of an earlier request, it counts as that old.
     pub(crate) async fn execute(
         &self,
-        transaction: Transaction,
+        mut transaction: Transaction,
         on_failure: OnFailure,
         ranges: Vec<ListedRange>,
         stamp: Option<Stamp>,
     ) -> Result<Transacted, Error> {
         transaction.check().map_err(|error| Error::Invalid(error.to_string()))?;
+        let writes = transaction.then.iter().chain(&transaction.otherwise).any(TransactionOperation::writes);
+        let given = transaction.fence.take();
+        transaction.fence = if writes { self.fence_of_write(given) } else { self.fence_of_read(given) };
         let count = self.view().partition_count;
         let home = transaction.first_key().map(|key| count.partition_of(key));
         let is_get = |step: &TransactionOperation| matches!(step, TransactionOperation::Get { .. });
@@ -189,7 +192,7 @@ impl Client {
     /// As [`Client::transact`]; [`Error::Invalid`] if the value is not an integer or the sum is out of range.
     pub async fn increment(&self, key: impl Into<Bytes>, by: i64) -> Result<i64, Error> {
         let step = TransactionOperation::Edit { key: key.into(), condition: Condition::None, edit: Edit::Add(by) };
-        let outcome = self.transact(Transaction { then: vec![step], ..Transaction::default() }).await?;
+        let outcome = self.transact_partially(Transaction { then: vec![step], ..Transaction::default() }).await?;
         match outcome.results.into_iter().next() {
             Some(OperationResult::Edited { sum: Some(sum), .. }) => {
                 let sum = std::str::from_utf8(&sum).ok().and_then(|sum| sum.parse().ok());
@@ -208,8 +211,7 @@ impl Client {
         self.read_together_fenced(keys, None).await
     }
 
-    /// As [`Client::get`], on behalf of a lock holder. The key's partition stores the token first. So no write with an older
-    /// token can come between this read and the holder's own fenced write. It costs as much as a write, once for each token.
+    /// As [`Client::get`], on behalf of a lock holder. It fails once the grant has ended, and costs as much as a write.
     ///
     /// # Errors
     /// Also [`Error::Fenced`].
@@ -229,7 +231,7 @@ impl Client {
         keys: &[Bytes],
         fence: Option<Fence>,
     ) -> Result<Vec<Option<Found>>, Error> {
-        let count = self.view().partition_count;
+        let (count, fence) = (self.view().partition_count, self.fence_of_read(fence));
         if let (None, Some((first, others))) = (&fence, keys.split_first())
             && others.iter().all(|key| count.partition_of(key) == count.partition_of(first))
         {

@@ -10,4 +10,5 @@ mod malformed_answers;
 mod orders;
 mod outcomes;
 mod receipts;
+mod safe_defaults;
 mod watching;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{Condition, ErrorCode, ListedRange, OnFailure, Stamp, Transaction, TransactionOperation};
+use types::{Condition, ErrorCode, ListedRange, Stamp, Transaction, TransactionOperation};
 
 /// How long the client's other transactions wait for one that has its turn, if the cluster is near.
 const TURN_MAX: Duration = Duration::from_millis(250);
@@ -68,11 +68,7 @@ impl Attempts {
     async fn finish(&mut self, run: Run) -> Result<bool, Error> {
         let is_done = match run.needs_no_commit() {
             true => Ok(true),
-            false => {
-                let transaction = run.transaction();
-                let on_failure = all_or_nothing(&transaction);
-                Box::pin(self.try_commit(transaction, on_failure, run.ranges)).await.map(|outcome| outcome.is_some())
-            }
+            false => Box::pin(self.try_commit(run.transaction(), run.ranges)).await.map(|outcome| outcome.is_some()),
         };
         if is_done != Ok(false) {
             self.ticket.release();
@@ -84,7 +80,6 @@ impl Attempts {
     async fn try_commit(
         &mut self,
         transaction: Transaction,
-        on_failure: OnFailure,
         ranges: Vec<ListedRange>,
     ) -> Result<Option<Transacted>, Error> {
         let keys = transaction.conditions.iter().map(|(key, _)| key);
@@ -98,6 +93,7 @@ impl Attempts {
             .cloned()
             .collect();
 
+        let on_failure = all_or_nothing(&transaction);
         let had_turn = self.ticket.has_turn();
         self.ticket.take_turn(read.iter()).await;
         let (sent, stamp) = (Instant::now(), Some(self.first_stamp).filter(|_| self.began.elapsed() < SAME_STAMP_MAX));
@@ -133,6 +129,8 @@ impl Client {
     /// Calls the function, and makes its writes together. If something that it has read has changed by then, it is called again,
     /// so it must have no other effects. Strictly serializable. The transactions of one client take turns at contended keys.
     ///
+    /// Inside the function, a call for keys through this client or a clone of it fails with [`Error::Usage`]. Other tasks go on.
+    ///
     /// A run can see values that never existed together. Neither its result nor its error reaches the caller.
     ///
     /// ```no_run
@@ -150,17 +148,18 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The function's own, and then nothing is written. Otherwise as [`Client::transact_all_or_nothing`]; [`Error::NotDone`] with
+    /// The function's own, and then nothing is written. Otherwise as [`Client::transact`]; [`Error::NotDone`] with
     /// [`ErrorCode::Conflict`] if the keys changed every time until the timeout.
     pub async fn run_transaction<T, E, Run>(&self, mut function: impl FnMut(Tx) -> Run) -> Result<T, E>
     where
         E: From<Error>,
         Run: Future<Output = Result<T, E>>,
     {
+        self.check_outside_function()?;
         let mut attempts = Attempts::new(self);
         loop {
             let tx = attempts.begin();
-            let result = function(tx.clone()).await;
+            let result = self.in_function(function(tx.clone())).await;
             let is_final = if result.is_ok() { attempts.commit(&tx).await? } else { attempts.validate(&tx).await? };
             if is_final {
                 return result;
@@ -169,7 +168,8 @@ impl Client {
     }
 
     /// Reads `keys`, asks `compute` what to do with their values, and does it if no key has changed since. If one has,
-    /// it starts over, until the time is up. Returns `None` if `compute` does, which means that there is nothing to do.
+    /// it starts over, until the time is up. Returns `None` if `compute` does, which means that there is nothing to do. All steps
+    /// take effect, or none.
     ///
     /// # Errors
     /// As [`Client::transact`]; [`Error::NotDone`] with [`ErrorCode::Conflict`] if the keys changed every time.
@@ -178,6 +178,7 @@ impl Client {
         keys: &[Bytes],
         mut compute: impl FnMut(&[Option<Found>]) -> Option<Vec<TransactionOperation>>,
     ) -> Result<Option<Transacted>, Error> {
+        self.check_outside_function()?;
         let mut attempts = Attempts::new(self);
         attempts.ticket.take_turn(keys.iter()).await;
         loop {
@@ -189,7 +190,7 @@ impl Client {
             };
             let conditions = keys.iter().cloned().zip(found.iter().map(unchanged)).collect();
             let transaction = Transaction { conditions, then, ..Transaction::default() };
-            if let Some(outcome) = Box::pin(attempts.try_commit(transaction, OnFailure::Continue, Vec::new())).await? {
+            if let Some(outcome) = Box::pin(attempts.try_commit(transaction, Vec::new())).await? {
                 return Ok(Some(outcome));
             }
         }

@@ -4,6 +4,7 @@
 //! the condition that all of that is unchanged. [`Attempts`] is the one loop around it, also for Python.
 
 mod attempts;
+mod scope;
 mod tx;
 
 pub use attempts::Attempts;

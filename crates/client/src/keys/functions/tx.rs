@@ -2,6 +2,7 @@
 
 use crate::error::Error;
 use crate::keys::client::Client;
+use crate::keys::fences::both;
 use crate::keys::list::{ListOptions, deciding_range};
 use crate::keys::outcome::Found;
 use crate::keys::scan::ScanItem;
@@ -130,7 +131,8 @@ impl Run {
 }
 
 impl Tx {
-    pub(super) fn new(client: Client, ticket: Arc<Ticket>) -> Tx {
+    pub(super) fn new(mut client: Client, ticket: Arc<Ticket>) -> Tx {
+        client.belongs_to_tx = true;
         Tx { client, ticket, run: Arc::default() }
     }
 
@@ -316,12 +318,13 @@ impl Tx {
         })
     }
 
-    /// Commits on behalf of a lock holder; see [`Client::put_fenced`].
+    /// Commits on behalf of a lock holder; see [`Client::put_fenced`]. If it is called several times, all count.
     ///
     /// # Errors
     /// As [`Tx::put`].
     pub fn fence(&self, fence: Fence) -> Result<(), Error> {
-        self.run()?.fence = Some(fence);
+        let mut run = self.run()?;
+        run.fence = Some(both(fence, run.fence.as_ref()));
         Ok(())
     }
 }

@@ -131,6 +131,7 @@ impl Client {
     }
 
     fn begin_watch(&self, target: WatchTarget, from: WatchFrom, purpose: Purpose) -> Result<Watch, Error> {
+        self.check_outside_function()?;
         match &target {
             WatchTarget::Key(key) => check_key(key).map_err(|error| Error::Invalid(error.to_string()))?,
             WatchTarget::Prefix(prefix) if prefix.len() > KEY_BYTES_MAX => {
