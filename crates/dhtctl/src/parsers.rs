@@ -45,8 +45,6 @@ pub(crate) fn lease(text: &str) -> Result<LeaseId, String> {
 pub(crate) struct Line {
     /// Without the comment. The first one is in lower case.
     pub(crate) words: Vec<String>,
-    /// The words may not be what their author meant.
-    pub(crate) warning: Option<&'static str>,
 }
 
 impl Line {
@@ -85,11 +83,11 @@ pub(crate) fn line(text: &str) -> Result<Line, String> {
             if rest.starts_with(|next: char| !next.is_whitespace()) {
                 return Err(r#"a space must follow a quoted string; write a quote inside it as \""#.to_owned());
             }
+        } else if word.starts_with(['\'', '‘', '’', '‚', '“', '”', '„']) {
+            return Err(format!(
+                "the quote in `{word:.40}` could be part of the word or not; use straight double quotes, as in \"a b\" or \"'a'\""
+            ));
         } else {
-            if word.starts_with(['\'', '‘', '“', '„']) {
-                line.warning =
-                    Some("these quotes are part of the word; only straight double quotes, \"like this\", are removed");
-            }
             line.words.push(word.to_owned());
             rest = &rest[word.len()..];
         }
@@ -112,6 +110,15 @@ mod tests {
         for ambiguous in ["delete order #7", "set colour #fff", r#"set "a"b"#] {
             assert!(words(ambiguous).unwrap_err().contains("quote"), "{ambiguous}");
         }
+    }
+
+    /// Guards against a key that is stored with the quotes that a shell would have removed.
+    #[test]
+    fn only_double_quotes_may_begin_a_word() {
+        for ambiguous in ["set 'mode' new", "set mode 'a b'", "set mode “new”", "delete ‘mode’"] {
+            assert!(line(ambiguous).unwrap_err().contains("double quotes"), "{ambiguous}");
+        }
+        assert_eq!(line(r#"set it's "'a'" # 'b'"#).unwrap().words, ["set", "it's", "'a'"]);
     }
 
     /// Guards against names that commands print but do not accept.

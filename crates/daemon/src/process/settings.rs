@@ -97,12 +97,10 @@ pub fn parse<P: Parser>(arguments: impl IntoIterator<Item = impl Into<OsString> 
 /// # Errors
 /// One line for the user.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    static WARNED: std::sync::Once = std::sync::Once::new();
     let duration = humantime::parse_duration(text).map_err(|error| format!("{error}; write it as 500ms, 10s or 5m"))?;
+    // humantime reads it as months.
     if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
-        // Logging has not begun yet.
-        let warning = format!("warning: the M in `{}` means months; write m for minutes\n", text.trim());
-        WARNED.call_once(|| drop(std::io::Write::write_all(&mut std::io::stderr(), warning.as_bytes())));
+        return Err("M could mean minutes or months; write it as 30m or 30months".to_owned());
     }
     Ok(duration)
 }
@@ -283,6 +281,16 @@ mod tests {
         let path = directory.path().join("thing.toml");
         std::fs::write(&path, text).unwrap();
         (directory, path.display().to_string())
+    }
+
+    /// Guards against a session that lives for 30 months instead of minutes.
+    #[test]
+    fn a_capital_m_is_refused() {
+        for text in ["30M", "1h30M", "30 M 5s"] {
+            assert!(duration(text).unwrap_err().contains("30m or 30months"), "{text}");
+        }
+        assert_eq!(duration("30m"), Ok(Duration::from_secs(1800)));
+        assert!(duration("1month").unwrap() > Duration::from_secs(30 * 86_400));
     }
 
     fn parsed(arguments: &[&str]) -> Result<Thing, Failure> {

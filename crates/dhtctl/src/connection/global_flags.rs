@@ -5,6 +5,7 @@
 
 use crate::connection::client_errors::to_failure;
 use crate::connection::contexts::{Context, Contexts};
+use crate::connection::held_locks::HeldLocks;
 use crate::connection::user_credentials::user_credentials;
 use crate::connection::user_directories::user_directory;
 use crate::terminal::output::Format;
@@ -44,6 +45,9 @@ pub(crate) struct GlobalFlags {
     /// Use this context instead of the current one; `dhtctl context list` shows all.
     #[arg(long, value_name = "NAME", global = true, hide_short_help = true)]
     context: Option<String>,
+    /// Write without the fence of the `dhtctl lock` around this command. For `lock` and `elect`: don't pass their fence on.
+    #[arg(long, global = true, hide_short_help = true)]
+    pub(crate) no_fence: bool,
     /// How to print results.
     #[arg(long, value_enum, global = true, default_value_t)]
     pub(crate) output: Format,
@@ -208,9 +212,11 @@ impl GlobalFlags {
         Client::connect_through(self.leaders(flags)?, options).await.map_err(to_failure)
     }
 
-    /// For commands that list, watch or delete many keys: they leave out those of etcd namespaces.
+    /// For the commands for keys. They inherit the fence of `dhtctl lock`, and their prefixes leave out etcd namespaces.
     pub(crate) async fn connect_for_keys(&self, flags: &ClusterFlags) -> Result<Client, Failure> {
-        self.connect(flags).await.map(Client::hiding_namespaces)
+        let locks = if self.no_fence { HeldLocks::default() } else { HeldLocks::inherited()? };
+        let client = self.connect(flags).await?.hiding_namespaces();
+        Ok(locks.fence(client.view().cluster).map(|fence| client.with_fence(fence)).unwrap_or(client))
     }
 
     pub(crate) fn coordination(&self, flags: &ClusterFlags) -> Result<Coordination, Failure> {

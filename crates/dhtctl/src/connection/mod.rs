@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod client_errors;
 pub(crate) mod contexts;
 pub(crate) mod global_flags;
+pub(crate) mod held_locks;
 pub(crate) mod tokens;
 pub(crate) mod user_credentials;
 pub(crate) mod user_directories;

@@ -59,10 +59,7 @@ fn read_lines(program: &Path, completer: ShellCompleter) -> Result<Exit, Readlin
             Err(error) => return Err(error),
         };
         let words = match parsers::line(line.trim_start().strip_prefix("dhtctl ").unwrap_or(&line)) {
-            Ok(parsers::Line { words, warning }) => {
-                warning.into_iter().for_each(note);
-                words
-            }
+            Ok(line) => line.words,
             Err(why) => {
                 note(&why);
                 continue;

@@ -36,7 +36,7 @@ fn transactions_and_batches_do_what_they_say() -> Result<()> {
 
     assert!(feed(leaders, "batch -", "delete order #7\n", USAGE)?.contains("double quotes"));
     assert!(json(leaders, "ttl order")?["ttl_ms"].is_u64());
-    assert!(feed(leaders, "batch -", "put a 'x'\n", 0)?.contains("double quotes"));
+    assert!(feed(leaders, "batch -", "put a 'x'\n", USAGE)?.contains("double quotes"));
     for (text, expected) in [("SET a 1".into(), "1"), ("\u{feff}put a 2\r\n".into(), "2"), (utf16("put a ë\r\n"), "ë")]
     {
         feed(leaders, "batch -", text, 0)?;
@@ -46,7 +46,8 @@ fn transactions_and_batches_do_what_they_say() -> Result<()> {
         feed(leaders, "setr c -", bytes, 0)?;
         assert_eq!(run(leaders, "getr c", 0)?.stdout, bytes);
     }
-    assert!(feed(leaders, "setr cold -5 --ttl 5M", "", 0)?.contains("months"));
+    assert!(feed(leaders, "setr cold -5 --ttl 5M", "", USAGE)?.contains("months"));
+    run(leaders, "setr cold -5 --ttl 5m", 0)?;
     assert_eq!(run(leaders, "getr cold", 0)?.stdout, b"-5\n");
     for endless in ["batch /dev/zero", "--config /dev/zero status", "status --token-file /dev/zero"] {
         run_refused(leaders, endless, USAGE, &["limit"])?;

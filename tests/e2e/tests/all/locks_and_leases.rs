@@ -310,6 +310,44 @@ async fn a_command_ends_with_its_lock() -> Result<()> {
     result.with_context(|| playground.log_tails())
 }
 
+/// Guards against a command for keys that writes without the fence of the lock around it.
+fn commands_for_keys_inherit_the_fence(leaders: &[String]) -> Result<()> {
+    let inner = format!("{} lock inner -- printenv DHT_LOCK_FENCES", dhtctl().display());
+    let fences_of = |line: &str| anyhow::Ok(serde_json::from_slice::<Value>(&run(leaders, line, 0)?.stdout)?);
+    let (nested, only_inner) =
+        (fences_of(&format!("lock outer -- {inner}"))?, fences_of(&format!("lock outer --no-fence -- {inner}"))?);
+    ensure!(nested[0]["name"] == "outer" && nested[1]["name"] == "inner", "{nested}");
+    ensure!(only_inner[0]["name"] == "inner" && only_inner[1].is_null(), "{only_inner}");
+
+    // The next holder writes the key, and then a process that the former one has left behind.
+    run(leaders, &format!("lock inner -- {} setr 0 1", dhtctl().display()), 0)?;
+    let late = |fences: &Value, line: &str, input: &str, code: i32| {
+        let mut late = command(leaders, line);
+        let mut child = late
+            .env("DHT_LOCK_FENCES", fences.to_string())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        child.stdin.take().context("stdin is piped")?.write_all(input.as_bytes())?;
+        let output = child.wait_with_output()?;
+        ensure!(output.status.code() == Some(code), "{line}: {output:?}");
+        Ok(())
+    };
+    for line in ["setr 0 late", "delr 0", "delr --prefix 0", "incr 0", "ttl 0 1ms", "range_insert 0"] {
+        late(&nested, line, "", DENIED)?;
+    }
+    for (line, input) in
+        [("txn -", "set 0 late"), ("batch -", "set 0 late"), ("import -", r#"{"key":"0","value":"late"}"#)]
+    {
+        late(&nested, line, input, DENIED)?;
+    }
+    late(&nested, "incr 0 --no-fence", "", 0)?;
+    late(&serde_json::json!([{"cluster": "another", "name": "inner", "token": 1}]), "incr 0", "", 0)?;
+    ensure!(run(leaders, "getr 0", 0)?.stdout == b"3\n");
+    Ok(())
+}
+
 async fn hold_while_running(playground: &Playground) -> Result<()> {
     let leaders = playground.leaders()?;
     let coordination = coordination(playground)?;
@@ -323,6 +361,7 @@ async fn hold_while_running(playground: &Playground) -> Result<()> {
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(said.starts_with("cron ") && said.trim().len() > 5, "{said}");
     ensure!(coordination.locks().await?.is_empty(), "the lock was not released");
+    commands_for_keys_inherit_the_fence(&leaders)?;
 
     // End the lease. The command ignores SIGTERM and has a child.
     for by_hand in [true, false] {

@@ -13,7 +13,7 @@ fn seeds() -> Vec<Vec<u8>> {
 
 fn check(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
-    if let Ok((transaction, _)) = transaction_file::parse(&text, |_| ()) {
+    if let Ok((transaction, _)) = transaction_file::parse(&text) {
         let _invalid = transaction.check();
     }
     let _batch: Vec<_> = text.lines().map(parsers::line).collect();

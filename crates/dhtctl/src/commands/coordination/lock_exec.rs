@@ -5,6 +5,7 @@
 use crate::commands::coordination::locks::{WaitFlags, acquire, wait_for_lock};
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
+use crate::connection::held_locks::HeldLocks;
 use crate::job::{self, guard::lock_lost};
 use crate::terminal::output::{self, Format, duration};
 use crate::terminal::waiting;
@@ -47,7 +48,8 @@ pub(crate) struct LockFlags {
     name: String,
     #[command(flatten)]
     hold: HoldFlags,
-    /// The command to run. DHT_LOCK_NAME and DHT_LOCK_TOKEN are set in its environment.
+    /// The command to run. DHT_LOCK_NAME and DHT_LOCK_TOKEN are set in its environment, and its dhtctl commands for keys write
+    /// with the lock's fence.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
@@ -81,6 +83,7 @@ async fn hold(
     flags: HoldFlags,
     command: Vec<OsString>,
 ) -> Result<Exit, Failure> {
+    let mut locks = HeldLocks::inherited()?;
     let coordination = globals.coordination(&flags.cluster)?;
     let mut wait = flags.wait.longest();
     if let Some(client) = flags.client.as_ref().filter(|_| !command.is_empty()) {
@@ -92,12 +95,19 @@ async fn hold(
     // The lease makes the name unique, so that two runs never count as one client.
     let client =
         flags.client.clone().unwrap_or_else(|| format!("{}/{}/{}", hostname(), std::process::id(), lease.id()));
+    let fenced_cluster = match command.is_empty() || globals.no_fence {
+        true => None,
+        false => Some(globals.connect(&flags.cluster).await?.view().cluster),
+    };
     let request = LockRequest { client, ends_with_lease: true, value, wait };
     let outcome = match acquire(&coordination, name, &lease, request).await {
         Ok(held) if command.is_empty() => stay_elected(globals.output, &coordination, &held, &lease).await,
         Ok(held) => {
             waiting::end();
-            job::run(&command, (&held, &lease), flags.grace, taken(&coordination, &held)).await
+            if let Some(cluster) = fenced_cluster {
+                locks.add(cluster, name, held.token);
+            }
+            job::run(&command, (&held, &lease), &locks, flags.grace, taken(&coordination, &held)).await
         }
         Err(failure) => Err(failure),
     };

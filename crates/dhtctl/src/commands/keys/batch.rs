@@ -63,7 +63,7 @@ enum Outcome {
 type Answer = oneshot::Receiver<Result<Outcome, Error>>;
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: BatchFlags) -> Result<Exit, Failure> {
-    let client = globals.connect(&flags.cluster).await?;
+    let client = globals.connect_for_keys(&flags.cluster).await?;
     let unreadable = |error| Failure::usage(format!("can't read {}: {error}", flags.file.display()));
     execute(client, globals.output, read_lines(input::open(&flags.file).map_err(unreadable)?)).await
 }
@@ -92,7 +92,7 @@ async fn execute(
     for number in 1.. {
         let request = match lines.recv().await {
             None => break,
-            Some(Ok(line)) => parse(&line, |warning| output::note(&format!("warning: line {number}: {warning}"))),
+            Some(Ok(line)) => parse(&line),
             Some(Err(error)) => Err(error.to_string()),
         };
         match request {
@@ -172,9 +172,8 @@ impl Request {
 }
 
 /// `None` for an empty line.
-fn parse(text: &str, warn: impl FnOnce(&str)) -> Result<Option<Request>, String> {
+fn parse(text: &str) -> Result<Option<Request>, String> {
     let line = parsers::line(text)?;
-    line.warning.map(warn);
     let bytes = |word: &String| Bytes::copy_from_slice(word.as_bytes());
     match line.request() {
         None => Ok(None),
@@ -219,7 +218,6 @@ mod tests {
     /// Guards against a typo that is taken for another request.
     #[test]
     fn each_line_is_one_request() {
-        let parse = |text| parse(text, |warning| panic!("{warning}"));
         let key = Bytes::from_static(b"a b");
         assert_eq!(parse(r#"put "a b" 1"#), Ok(Some(Request::Put(key.clone(), Bytes::from_static(b"1")))));
         assert_eq!(parse(r#"get "a b" # comment"#), Ok(Some(Request::Get(key))));

@@ -24,7 +24,7 @@ pub(crate) struct IncrFlags {
 /// Prints the sum.
 pub(crate) async fn run(globals: &GlobalFlags, flags: IncrFlags) -> Result<Exit, Failure> {
     let key = Bytes::from(flags.key.into_vec());
-    let outcome = globals.connect(&flags.cluster).await?.increment(key.clone(), flags.by).await;
+    let outcome = globals.connect_for_keys(&flags.cluster).await?.increment(key.clone(), flags.by).await;
     match globals.output {
         Format::Json => {
             let mut object = match &outcome {

@@ -28,7 +28,7 @@ pub(crate) struct RangeFlags {
 }
 
 pub(crate) async fn insert(globals: &GlobalFlags, flags: RangeFlags) -> Result<Exit, Failure> {
-    let client = globals.connect(&flags.cluster).await?;
+    let client = globals.connect_for_keys(&flags.cluster).await?;
     let write = |client: Client, number: u64| async move {
         let text = number.to_string();
         client.put(text.clone(), text, Condition::None).await.map(|_| State::Right)
@@ -44,7 +44,7 @@ pub(crate) async fn insert(globals: &GlobalFlags, flags: RangeFlags) -> Result<E
 }
 
 pub(crate) async fn search(globals: &GlobalFlags, flags: RangeFlags) -> Result<Exit, Failure> {
-    let client = globals.connect(&flags.cluster).await?;
+    let client = globals.connect_for_keys(&flags.cluster).await?;
     let read = |client: Client, number: u64| async move {
         Ok(match client.get(number.to_string()).await? {
             None => State::Missing,

@@ -44,7 +44,7 @@ pub(crate) struct SetrFlags {
     /// Delete the key shortly after this lease ends, unless it is written again.
     #[arg(long, value_name = "LEASE", value_parser = parsers::lease, conflicts_with = "ttl")]
     lease: Option<LeaseId>,
-    /// Fail if the key's partition has seen a newer token of this lock. The token comes from lock_get or DHT_LOCK_TOKEN.
+    /// Fail if this grant of a lock has ended. The token comes from lock_get. Inside `dhtctl lock`, the fence is inherited.
     #[arg(long, value_name = "LOCK:TOKEN", value_parser = parsers::fence)]
     fence: Option<Fence>,
     #[command(flatten)]
@@ -59,7 +59,7 @@ pub(crate) struct SetrFlags {
 pub(crate) struct GetrFlags {
     /// The key, 1 to 1024 bytes.
     key: OsString,
-    /// Read as the holder of this lock: from then on, the key's partition refuses writes with older tokens.
+    /// Read as the holder of this lock: fail if the grant has ended.
     #[arg(long, value_name = "LOCK:TOKEN", value_parser = parsers::fence)]
     fence: Option<Fence>,
     #[command(flatten)]
@@ -86,7 +86,7 @@ pub(crate) struct DelrFlags {
     /// Only if the key has this value.
     #[arg(long, value_name = "V", group = "condition")]
     if_value: Option<OsString>,
-    /// Fail if the key's partition has seen a newer token of this lock. The token comes from lock_get or DHT_LOCK_TOKEN.
+    /// Fail if this grant of a lock has ended. The token comes from lock_get. Inside `dhtctl lock`, the fence is inherited.
     #[arg(long, value_name = "LOCK:TOKEN", value_parser = parsers::fence)]
     fence: Option<Fence>,
     #[command(flatten)]
@@ -106,7 +106,7 @@ pub(crate) async fn setr(globals: &GlobalFlags, flags: SetrFlags) -> Result<Exit
     };
     let key = bytes(flags.key);
     let condition = if flags.if_absent { Condition::Absent } else { condition(flags.if_version, flags.if_value) };
-    let client = globals.connect(&flags.cluster).await?;
+    let client = globals.connect_for_keys(&flags.cluster).await?;
     let outcome = match (flags.ttl, flags.lease) {
         (None, None) => client.put_fenced(key.clone(), value, condition, flags.fence).await,
         (Some(ttl), _) => client.put_with_ttl(key.clone(), value, ttl, condition, flags.fence).await,
@@ -132,7 +132,7 @@ pub(crate) async fn setr(globals: &GlobalFlags, flags: SetrFlags) -> Result<Exit
 
 pub(crate) async fn getr(globals: &GlobalFlags, flags: GetrFlags) -> Result<Exit, Failure> {
     let key = bytes(flags.key);
-    let outcome = globals.connect(&flags.cluster).await?.get_fenced(key.clone(), flags.fence).await;
+    let outcome = globals.connect_for_keys(&flags.cluster).await?.get_fenced(key.clone(), flags.fence).await;
     finish(
         globals.output,
         &key,
@@ -153,7 +153,8 @@ pub(crate) async fn delr(globals: &GlobalFlags, flags: DelrFlags) -> Result<Exit
         return prefixes::delete(globals, &flags.cluster, prefix, flags.dry_run).await;
     };
     let condition = condition(flags.if_version, flags.if_value);
-    let outcome = globals.connect(&flags.cluster).await?.delete_fenced(key.clone(), condition, flags.fence).await;
+    let outcome =
+        globals.connect_for_keys(&flags.cluster).await?.delete_fenced(key.clone(), condition, flags.fence).await;
     finish(
         globals.output,
         &key,

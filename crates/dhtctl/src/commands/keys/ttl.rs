@@ -28,7 +28,7 @@ pub(crate) struct TtlFlags {
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: TtlFlags) -> Result<Exit, Failure> {
     let TtlFlags { key, time, remove, cluster } = flags;
-    let (client, key) = (globals.connect(&cluster).await?, Bytes::from(key.into_vec()));
+    let (client, key) = (globals.connect_for_keys(&cluster).await?, Bytes::from(key.into_vec()));
     let name = output::text_bytes(&key);
     let ttl = match remove || time.is_some() {
         true => client.set_ttl(key, time).await.map(|exists| exists.then(|| time.map_or(Ttl::Forever, Ttl::Left))),

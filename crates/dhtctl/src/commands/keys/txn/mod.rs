@@ -35,7 +35,7 @@ const FILE_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
     \x20 expire KEY TIME   give a key a new TTL\n\
     \x20 persist KEY       remove a key's TTL\n\
     \x20 else              the lines after this are executed if a condition does not hold\n\
-    \x20 fence LOCK:TOKEN  fail if the lock was granted to another client since\n\
+    \x20 fence LOCK:TOKEN  fail if this grant of the lock has ended\n\
     \x20 # a comment\n\
     Write a key or value that contains spaces as a JSON string: \"like this\\n\".\n\n\
     The whole transaction can also be written as JSON:\n\
@@ -56,11 +56,11 @@ pub(crate) struct TxnFlags {
 pub(crate) async fn run(globals: &GlobalFlags, flags: TxnFlags) -> Result<Exit, Failure> {
     let unreadable = |error| Failure::usage(format!("can't read {}: {error}", flags.file.display()));
     let text = daemon::input::read_text(&flags.file, FILE_BYTES_MAX).map_err(unreadable)?;
-    let (transaction, on_failure) = transaction_file::parse(&text, output::note).map_err(Failure::usage)?;
-    let client = globals.connect(&flags.cluster).await?;
+    let (transaction, on_failure) = transaction_file::parse(&text).map_err(Failure::usage)?;
+    let client = globals.connect_for_keys(&flags.cluster).await?;
     let outcome = match on_failure {
-        OnFailure::Cancel => client.transact_all_or_nothing(transaction.clone()).await,
-        OnFailure::Continue => client.transact(transaction.clone()).await,
+        OnFailure::Cancel => client.transact(transaction.clone()).await,
+        OnFailure::Continue => client.transact_partially(transaction.clone()).await,
     };
     finish(globals.output, &transaction, outcome)
 }
@@ -144,7 +144,7 @@ mod tests {
     /// Guards against changes that break scripts.
     #[test]
     fn json_and_exit_codes_follow_the_outcome() {
-        let transaction = transaction_file::parse("if a = 1\nset a 2\nget b\nelse\nget a", output::note).unwrap().0;
+        let transaction = transaction_file::parse("if a = 1\nset a 2\nget b\nelse\nget a").unwrap().0;
         let done =
             |succeeded, results| Ok(Transacted { succeeded, results, durable_on: 2, term: Term(3), node: NodeId(1) });
         let put = OperationResult::Put { version: Some(Seq(7)), replaced: true };

@@ -23,7 +23,7 @@ const EXPECTED: &str = "expected `if KEY …`, `set KEY VALUE [ttl TIME]`, `dele
 
 /// # Errors
 /// One line that says what is wrong, and where.
-pub(super) fn parse(text: &str, warn: impl Fn(&str)) -> Result<(Transaction, OnFailure), String> {
+pub(super) fn parse(text: &str) -> Result<(Transaction, OnFailure), String> {
     if text.trim_start().starts_with('{') {
         return client::json::transaction_request(text.as_bytes(), OnFailure::Cancel);
     }
@@ -31,9 +31,7 @@ pub(super) fn parse(text: &str, warn: impl Fn(&str)) -> Result<(Transaction, OnF
     let mut in_else = false;
     for (number, line) in (1..).zip(text.lines()) {
         let at = |problem: String| format!("line {number}: {problem}");
-        let warn = |warning: &str| warn(&format!("warning: line {number}: {warning}"));
         let line = parsers::line(line).map_err(at)?;
-        line.warning.map(warn);
         match line.request() {
             None => {}
             Some(("else", [])) if !in_else => in_else = true,
@@ -43,10 +41,11 @@ pub(super) fn parse(text: &str, warn: impl Fn(&str)) -> Result<(Transaction, OnF
                 );
             }
             Some(("if", [key, kind, rest @ ..])) => {
+                let condition = condition(kind, rest).map_err(at)?;
                 if !transaction.then.is_empty() {
-                    warn("this condition also guards the steps above it; conditions come first");
+                    return Err(at("conditions come first, and guard all steps; move this line up".to_owned()));
                 }
-                transaction.conditions.push((bytes(key), condition(kind, rest).map_err(at)?));
+                transaction.conditions.push((bytes(key), condition));
             }
             Some(("fence", [_])) if transaction.fence.is_some() => {
                 return Err(at("a transaction can have only one fence".to_owned()));
@@ -108,7 +107,7 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Result<Transaction, String> {
-        super::parse(text, |_| ()).map(|(transaction, _)| transaction)
+        super::parse(text).map(|(transaction, _)| transaction)
     }
 
     const LINES: &str = "# a comment\n\
@@ -144,6 +143,9 @@ mod tests {
             ("set a", "line 1: expected `if KEY …`"),
             ("get a\nif a is 5", "line 2: after `if KEY`"),
             ("if a version x", "line 1: `x` is not a version"),
+            ("set a 1\nif a = 1", "line 2: conditions come first"),
+            ("set 'mode' 'new'", "line 1: the quote in `'mode'`"),
+            ("set a 1 ttl 30M", "line 1: M could mean minutes or months"),
             ("incr a b", "line 1: `b` is not an integer"),
             ("else\nget a\nelse", "line 3: expected `if KEY …`"),
             ("fence l", "line 1: write a fence as LOCK:TOKEN"),

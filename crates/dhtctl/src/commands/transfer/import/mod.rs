@@ -60,7 +60,7 @@ pub(crate) struct ImportFlags {
 pub(crate) async fn run(globals: &GlobalFlags, flags: ImportFlags) -> Result<Exit, Failure> {
     let client = match flags.dry_run && !flags.namespaces {
         true => None,
-        false => Some(globals.connect(&flags.cluster).await?),
+        false => Some(globals.connect_for_keys(&flags.cluster).await?),
     };
     let mut source = Source::open(flags.source, globals.timeout)?;
     let for_namespaces = client.as_ref().filter(|_| flags.namespaces);
