@@ -2,9 +2,8 @@
 
 use client::{ListOptions, ScanItem};
 use pyo3::prelude::*;
-use types::{Condition, Fence, FencingToken, Seq};
+use types::{Condition, Seq};
 
-pub(crate) type FenceArgument = Option<(String, u64)>;
 /// A TTL in milliseconds, and a lease.
 pub(crate) type LifetimeArgument = (Option<u64>, Option<u64>);
 /// The prefix, `after`, `before`, the limit, `descending` and `keys_only`.
@@ -28,10 +27,6 @@ pub(crate) fn condition(given: Option<ConditionArgument>) -> Condition {
         Some(ConditionArgument::Version(version)) => Condition::Version(Seq(version)),
         Some(ConditionArgument::Value(value)) => Condition::Value(value.into()),
     }
-}
-
-pub(crate) fn fence(given: FenceArgument) -> Option<Fence> {
-    given.map(|(name, token)| Fence::new(name, FencingToken(token)))
 }
 
 pub(crate) fn list_options((prefix, after, before, limit, descending, keys_only): ListArguments) -> ListOptions {

@@ -1,10 +1,9 @@
 //! One client of one process, with its runtime.
 
-use crate::arguments::{
-    ConditionArgument, FenceArgument, LifetimeArgument, ListArguments, condition, fence, item, list_options,
-};
+use crate::arguments::{ConditionArgument, LifetimeArgument, ListArguments, condition, item, list_options};
 use crate::call::{Call, lock};
 use crate::errors::{ConditionFailedError, InvalidError, exception};
+use crate::fences::{FenceArgument, Fences};
 use crate::lease::Lease;
 use crate::scan::Scan;
 use crate::transaction::Run;
@@ -79,6 +78,11 @@ impl Cluster {
         let connect = async || Coordination::through(self.leaders.clone(), self.timeout);
         self.coordination.get_or_try_init(connect).await.map_err(exception)
     }
+
+    async fn lease(&self, ttl_ms: u64, lock: Option<(String, LockRequest)>) -> PyResult<Lease> {
+        let cluster = self.client().await?.view().cluster;
+        Lease::grant(self.coordination().await?, cluster, ttl_ms, lock).await
+    }
 }
 
 struct Running {
@@ -146,19 +150,22 @@ impl Connection {
     }
 
     fn get(&self, key: Vec<u8>, fenced_by: FenceArgument) -> PyResult<Call> {
-        self.start(async |cluster| {
-            cluster.client().await?.get_fenced(key, fence(fenced_by)).await.map(versioned).map_err(exception)
+        let fences = Fences::new(fenced_by)?;
+        self.start(async move |cluster| {
+            let (client, fence) = fences.reader(cluster.client().await?);
+            client.get_fenced(key, fence).await.map(versioned).map_err(exception)
         })
     }
 
     fn get_many(&self, keys: Vec<Vec<u8>>, fenced_by: FenceArgument) -> PyResult<Call> {
-        self.start(async |cluster| {
+        let fences = Fences::new(fenced_by)?;
+        self.start(async move |cluster| {
             if keys.is_empty() {
                 return Ok(Vec::new());
             }
             let keys = Vec::from_iter(keys.into_iter().map(Bytes::from));
-            let found =
-                cluster.client().await?.read_together_fenced(&keys, fence(fenced_by)).await.map_err(exception)?;
+            let (client, fence) = fences.reader(cluster.client().await?);
+            let found = client.read_together_fenced(&keys, fence).await.map_err(exception)?;
             Ok(Vec::from_iter(found.into_iter().map(versioned)))
         })
     }
@@ -171,15 +178,15 @@ impl Connection {
         only_if: Option<ConditionArgument>,
         fenced_by: FenceArgument,
     ) -> PyResult<Call> {
-        let (only_if, fence) = (condition(only_if), fence(fenced_by));
+        let (only_if, fences) = (condition(only_if), Fences::new(fenced_by)?);
         self.start(async move |cluster| {
-            let client = cluster.client().await?;
+            let client = fences.writer(cluster.client().await?)?;
             let outcome = match lifetime {
                 (Some(ttl_ms), _) => {
-                    client.put_with_ttl(key, value, Duration::from_millis(ttl_ms), only_if, fence).await
+                    client.put_with_ttl(key, value, Duration::from_millis(ttl_ms), only_if, None).await
                 }
-                (None, Some(lease)) => client.put_with_lease(key, value, LeaseId(lease), only_if, fence).await,
-                (None, None) => client.put_fenced(key, value, only_if, fence).await,
+                (None, Some(lease)) => client.put_with_lease(key, value, LeaseId(lease), only_if, None).await,
+                (None, None) => client.put(key, value, only_if).await,
             };
             match outcome.map_err(exception)? {
                 PutOutcome::Done(written) => Ok(written.version.0),
@@ -189,10 +196,10 @@ impl Connection {
     }
 
     fn delete(&self, key: Vec<u8>, only_if: Option<ConditionArgument>, fenced_by: FenceArgument) -> PyResult<Call> {
-        let (only_if, fence) = (condition(only_if), fence(fenced_by));
+        let (only_if, fences) = (condition(only_if), Fences::new(fenced_by)?);
         let has_condition = only_if != Condition::None;
         self.start(async move |cluster| {
-            match cluster.client().await?.delete_fenced(key, only_if, fence).await.map_err(exception)? {
+            match fences.writer(cluster.client().await?)?.delete(key, only_if).await.map_err(exception)? {
                 DeleteOutcome::Done(_) => Ok(true),
                 DeleteOutcome::NotFound if has_condition => Err(condition_failed(None)),
                 DeleteOutcome::NotFound => Ok(false),
@@ -205,12 +212,18 @@ impl Connection {
         self.start(async |cluster| cluster.client().await?.count(prefix).await.map_err(exception))
     }
 
-    fn delete_prefix(&self, prefix: Vec<u8>) -> PyResult<Call> {
-        self.start(async |cluster| Box::pin(cluster.client().await?.delete_prefix(prefix)).await.map_err(exception))
+    fn delete_prefix(&self, prefix: Vec<u8>, fenced_by: FenceArgument) -> PyResult<Call> {
+        let fences = Fences::new(fenced_by)?;
+        self.start(async move |cluster| {
+            Box::pin(fences.writer(cluster.client().await?)?.delete_prefix(prefix)).await.map_err(exception)
+        })
     }
 
-    fn increment(&self, key: Vec<u8>, by: i64) -> PyResult<Call> {
-        self.start(async move |cluster| cluster.client().await?.increment(key, by).await.map_err(exception))
+    fn increment(&self, key: Vec<u8>, by: i64, fenced_by: FenceArgument) -> PyResult<Call> {
+        let fences = Fences::new(fenced_by)?;
+        self.start(async move |cluster| {
+            fences.writer(cluster.client().await?)?.increment(key, by).await.map_err(exception)
+        })
     }
 
     fn ttl(&self, key: Vec<u8>) -> PyResult<Call> {
@@ -222,9 +235,11 @@ impl Connection {
         })
     }
 
-    fn set_ttl(&self, key: Vec<u8>, ttl_ms: Option<u64>) -> PyResult<Call> {
-        let ttl = ttl_ms.map(Duration::from_millis);
-        self.start(async move |cluster| cluster.client().await?.set_ttl(key, ttl).await.map_err(exception))
+    fn set_ttl(&self, key: Vec<u8>, ttl_ms: Option<u64>, fenced_by: FenceArgument) -> PyResult<Call> {
+        let (ttl, fences) = (ttl_ms.map(Duration::from_millis), Fences::new(fenced_by)?);
+        self.start(async move |cluster| {
+            fences.writer(cluster.client().await?)?.set_ttl(key, ttl).await.map_err(exception)
+        })
     }
 
     fn transaction(&self) -> PyResult<Call> {
@@ -261,15 +276,13 @@ impl Connection {
     }
 
     fn lease(&self, ttl_ms: u64) -> PyResult<Call> {
-        self.start(async move |cluster| Lease::grant(cluster.coordination().await?, ttl_ms, None).await)
+        self.start(async move |cluster| cluster.lease(ttl_ms, None).await)
     }
 
     fn lock(&self, name: String, holder: String, value: Vec<u8>, ttl_ms: u64, wait_ms: Option<u64>) -> PyResult<Call> {
         let wait = wait_ms.map(Duration::from_millis);
         let request = LockRequest { client: holder, ends_with_lease: true, value: value.into(), wait };
-        self.start(async move |cluster| {
-            Lease::grant(cluster.coordination().await?, ttl_ms, Some((name, request))).await
-        })
+        self.start(async move |cluster| cluster.lease(ttl_ms, Some((name, request))).await)
     }
 
     /// For the fixture of pytest. Leases go first, so that no waiting client gets a lock afterwards.

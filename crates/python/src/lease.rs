@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use types::{ErrorCode, LeaseId};
+use types::{ClusterId, ErrorCode, Fence, LeaseId};
 
 /// When to ask again, if the leader has no room for another observer.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
@@ -21,11 +21,24 @@ struct Held {
     lease: Weak<client::Lease>,
     id: LeaseId,
     coordination: Coordination,
-    token: u64,
+    cluster: ClusterId,
+    /// `None` without a lock.
+    fence: Option<Fence>,
+    /// Each call that carries the fence has a receiver.
+    calls: watch::Sender<()>,
     /// Its channel closes when the lease or the lock is lost.
     holds: watch::Receiver<()>,
     guard: Mutex<JoinSet<()>>,
     runtime: Handle,
+}
+
+/// A lock's grant, as one call uses it.
+pub(crate) struct Grant {
+    pub(crate) cluster: ClusterId,
+    pub(crate) fence: Fence,
+    /// When the call began.
+    pub(crate) is_held: bool,
+    _in_use: watch::Receiver<()>,
 }
 
 #[pyclass(frozen, module = "ringleader._native")]
@@ -35,6 +48,7 @@ impl Lease {
     /// If the future is dropped, so is the lease, and with it the place in the lock's queue.
     pub(crate) async fn grant(
         coordination: &Coordination,
+        cluster: ClusterId,
         ttl_ms: u64,
         lock: Option<(String, LockRequest)>,
     ) -> PyResult<Lease> {
@@ -43,7 +57,7 @@ impl Lease {
             Some((name, request)) => Some(coordination.lock(&name, &lease, request).await.map_err(exception)?),
             None => None,
         };
-        let token = held.as_ref().map_or(0, |held| held.token.0);
+        let (fence, calls) = (held.as_ref().map(HeldLock::fence), watch::Sender::new(()));
         let (holding, holds) = watch::channel(());
         let mut guard = JoinSet::new();
         let (id, observer) = (lease.id(), coordination.clone());
@@ -56,7 +70,23 @@ impl Lease {
             drop(holding);
         });
         let (coordination, runtime) = (coordination.clone(), Handle::current());
-        Ok(Lease(Unforked::new(Held { lease, id, coordination, token, holds, guard: guard.into(), runtime })))
+        Ok(Lease(Unforked::new(Held {
+            lease,
+            id,
+            coordination,
+            cluster,
+            fence,
+            calls,
+            holds,
+            guard: guard.into(),
+            runtime,
+        })))
+    }
+
+    /// `None` if it has no lock.
+    pub(crate) fn lend(&self) -> PyResult<Option<Grant>> {
+        let (Held { cluster, fence, calls, .. }, is_held) = (self.0.get()?, self.is_held()?);
+        Ok(fence.clone().map(|fence| Grant { cluster: *cluster, fence, is_held, _in_use: calls.subscribe() }))
     }
 }
 
@@ -81,7 +111,7 @@ impl Lease {
     }
 
     fn token(&self) -> PyResult<u64> {
-        Ok(self.0.get()?.token)
+        Ok(self.0.get()?.fence.as_ref().map_or(0, |fence| fence.token.0))
     }
 
     /// It asks the clock itself, so it is right even just after the process was paused.
@@ -96,11 +126,16 @@ impl Lease {
         Ok(Call::start(runtime, async move { Ok(holds.changed().await.is_err()) }))
     }
 
-    /// The renewals end even if the call fails.
+    /// It first waits for other tasks' calls that carry the fence, which would otherwise be refused. The renewals end even if the
+    /// call fails or is cancelled.
     fn revoke(&self) -> PyResult<Call> {
-        let Held { id, coordination, guard, runtime, .. } = self.0.get()?;
-        lock(guard).abort_all();
-        let (coordination, id) = (coordination.clone(), *id);
-        Ok(Call::start(runtime, async move { coordination.revoke(id).await.map_err(exception) }))
+        let Held { id, coordination, calls, guard, runtime, .. } = self.0.get()?;
+        let renewals = std::mem::take(&mut *lock(guard));
+        let (coordination, id, calls) = (coordination.clone(), *id, calls.clone());
+        Ok(Call::start(runtime, async move {
+            calls.closed().await;
+            drop(renewals);
+            coordination.revoke(id).await.map_err(exception)
+        }))
     }
 }

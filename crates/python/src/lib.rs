@@ -12,6 +12,7 @@ mod arguments;
 mod call;
 mod connection;
 mod errors;
+mod fences;
 mod lease;
 mod panics;
 mod scan;

@@ -1,8 +1,9 @@
 //! The attempts at a transaction, and one run of its function. Python calls the function; the crate `client` decides all else.
 
-use crate::arguments::{FenceArgument, Item, LifetimeArgument, ListArguments, fence, item, list_options};
+use crate::arguments::{Item, LifetimeArgument, ListArguments, item, list_options};
 use crate::call::Call;
 use crate::errors::exception;
+use crate::fences::{FenceArgument, Fences};
 use crate::unforked::Unforked;
 use bytes::Bytes;
 use client::{Client, Tx};
@@ -20,6 +21,7 @@ pub(crate) struct Run(Unforked<Running>);
 #[derive(Clone)]
 struct Running {
     attempts: Arc<Mutex<client::Attempts>>,
+    client: Client,
     tx: Tx,
     runtime: Handle,
 }
@@ -30,6 +32,7 @@ impl Run {
         Run(Unforked::new(Running {
             tx: attempts.begin(),
             attempts: Arc::new(attempts.into()),
+            client: client.clone(),
             runtime: Handle::current(),
         }))
     }
@@ -76,12 +79,15 @@ impl Run {
 
     /// Makes the writes, unless the function `has_failed`. The call returns the next run if the function has to run again.
     fn end(&self, has_failed: bool, fenced_by: FenceArgument) -> PyResult<Call> {
-        let Running { attempts: shared, tx, runtime } = self.0.get()?.clone();
-        fence(fenced_by).map_or(Ok(()), |fence| tx.fence(fence)).map_err(exception)?;
+        let Running { attempts: shared, client, tx, runtime } = self.0.get()?.clone();
+        let fences = Fences::new(fenced_by)?;
+        fences.of_write(&client)?.map_or(Ok(()), |fence| tx.fence(fence)).map_err(exception)?;
         Ok(Call::start(&runtime, async move {
             let mut attempts = shared.lock().await;
             let is_final = if has_failed { attempts.validate(&tx).await } else { attempts.commit(&tx).await };
-            let next = || Running { attempts: shared.clone(), tx: attempts.begin(), runtime: Handle::current() };
+            drop(fences);
+            let next =
+                || Running { attempts: shared.clone(), client, tx: attempts.begin(), runtime: Handle::current() };
             Ok((!is_final.map_err(exception)?).then(|| Run(Unforked::new(next()))))
         }))
     }

@@ -91,5 +91,11 @@ def db(cluster):
 
 
 @pytest.fixture
+def other_db(cluster):
+    with ringleader.Client(cluster.leaders) as client:
+        yield client
+
+
+@pytest.fixture
 def key():
     return uuid.uuid4().hex.encode()

@@ -40,9 +40,8 @@ def test_none_is_absent_only_for_compare_and_set(cluster, key):
     async def main():
         db = ringleader.asyncio.Client(cluster.leaders)
         assert sorted(await asyncio.gather(*(db.compare_and_set(key, None, "v") for _ in range(3)))) == [False, False, True]
-        with pytest.warns(UserWarning, match="if_value=None") as warned:
+        with pytest.raises(ringleader.InvalidError, match="if_value=None"):
             await db.put(key, "w", if_value=None)
-        assert warned[0].filename == __file__
 
     asyncio.run(main())
 

@@ -6,6 +6,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from functools import partial
 
 import pytest
 import ringleader
@@ -54,20 +55,12 @@ def test_compare_and_set_loses_no_update_of_a_new_key(db, key):
 
 
 @pytest.mark.parametrize("name", ["if_value", "if_version"])
-def test_none_is_no_condition_and_gets_a_warning(db, key, name):
+def test_none_as_a_condition_is_refused(db, key, name):
     db.put(key, "old")
-    with pytest.warns(UserWarning, match=f"{name}=None.*compare_and_set") as warned:
-        db.put(key, "new", **{name: None})
-    assert db.get(key) == b"new" and warned[0].filename == __file__
-    with pytest.warns(UserWarning, match=f"{name}=None"):
-        assert db.delete(key, **{name: None})
-
-
-@pytest.mark.filterwarnings("error")
-def test_none_beside_another_condition_gets_no_warning(db, key):
-    version = db.put(key, "1", if_exists=False, if_value=None, if_version=None)
-    db.put(key, "2", if_value=None, if_version=version)
-    db.put(key, "3")
+    for write in partial(db.put, key, "new"), partial(db.put, key, "new", if_exists=True), partial(db.delete, key):
+        with pytest.raises(ringleader.InvalidError, match=f"{name}=None.*compare_and_set"):
+            write(**{name: None})
+    assert db.get(key) == b"old"
 
 
 def test_ttls(db, key):
@@ -88,6 +81,7 @@ def test_ttls(db, key):
         (TypeError, lambda db: db.incr("k", 1.5)),
         (TypeError, lambda db: db.put("k", "v", ttl="5")),
         (TypeError, lambda db: db.put("k", "v", fence=7)),
+        (TypeError, lambda db: db.put("k", "v", fence=False)),
         (TypeError, lambda db: db.lock(b"name")),
         (ValueError, lambda db: db.put("k", bytes(2**20 + 1))),
         (ValueError, lambda db: db.get("k" * 2000)),
@@ -137,13 +131,13 @@ def test_a_transaction_sees_its_writes_and_an_exception_undoes_them(db, key):
     assert db.get(key) == b"15"
 
 
-def test_an_exception_from_values_that_never_existed_together_is_not_raised(db, key):
+def test_an_exception_from_values_that_never_existed_together_is_not_raised(db, other_db, key):
     other, seen = key + b"2", []
 
     def compare(tx):
         first = tx.get(key)
         if not seen:
-            db.transact(lambda rival: (rival.put(key, "new"), rival.put(other, "new")))
+            other_db.transact(lambda rival: (rival.put(key, "new"), rival.put(other, "new")))
         seen.append((first, tx.get(other)))
         assert first == tx.get(other)
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-import warnings
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import ringleader
@@ -70,14 +70,14 @@ def test_a_transaction_lists_its_own_writes_before_the_limit(db, tag):
 
 
 @pytest.mark.parametrize(("inserted", "runs"), [(b"a", 2), (b"c", 2), (b"e", 1)])
-def test_only_an_insert_that_the_list_would_have_had_repeats_the_function(db, tag, inserted, runs):
+def test_only_an_insert_that_the_list_would_have_had_repeats_the_function(db, other_db, tag, inserted, runs):
     fill(db, tag, b"bd")
     seen = []
 
     def function(tx):
         seen.append(tx.list(tag, limit=2))
         if len(seen) == 1:
-            db.put(tag + inserted, "")
+            other_db.put(tag + inserted, "")
         tx.put(tag[1:], "elsewhere")
 
     db.transact(function)
@@ -91,21 +91,43 @@ def test_a_transaction_refuses_other_ranges(db, tag):
         db.transact(lambda tx: (tx.list(tag), tx.list("{other}/")))
 
 
-def test_a_read_through_the_client_in_a_function_gets_a_warning(db, key, cluster):
-    with pytest.warns(UserWarning, match="not part of the transaction") as warned:
-        db.transact(lambda _: (db.get(key), db.list(key), db.count(key), list(db.scan(key))))
-    assert [warning.filename for warning in warned] == [__file__] * 4
+def test_a_function_cannot_use_its_client_for_keys(db, other_db, key):
+    calls = [db.get, db.get_item, db.list, db.count, db.ttl, db.delete, db.delete_prefix, db.incr]
+    calls += [lambda key: db.put(key, "1"), lambda key: db.compare_and_set(key, None, "1"), lambda key: db.expire(key, 5)]
+    calls += [lambda key: db.get_many([key]), lambda key: list(db.scan(key)), lambda key: db.watch(key).next(0)]
+    calls += [lambda key: db.transact(lambda tx: tx.put(key, "1")), lambda key: other_db.transact(lambda _: db.incr(key))]
 
-    async def beside_a_function():
-        async with ringleader.asyncio.Client(cluster.leaders) as other:
-            await asyncio.gather(other.transact(lambda _: asyncio.sleep(0.2)), other.get(key))
-            with pytest.warns(UserWarning, match="not part of the transaction"):
-                await other.transact(lambda _: other.get(key))
+    def function(_):
+        for call in calls:
+            with pytest.raises(ringleader.InvalidError, match="use the function's argument"):
+                call(key)
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(db.incr, key).result(), other_db.incr(key)
 
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
-        db.get(key)
-        asyncio.run(beside_a_function())
+    assert db.transact(function) == (1, 2)
+
+
+def test_only_the_tasks_of_a_running_function_are_refused(cluster, key):
+    async def main():
+        db, is_running, is_over = ringleader.asyncio.Client(cluster.leaders), asyncio.Event(), asyncio.Event()
+
+        async def add_when(event):
+            await event.wait()
+            return await db.incr(key)
+
+        async def function(_):
+            with pytest.raises(ringleader.InvalidError, match="use the function's argument"):
+                await asyncio.gather(db.incr(key))
+            is_running.set()
+            assert await beside == 1
+            return asyncio.create_task(add_when(is_over))
+
+        beside = asyncio.create_task(add_when(is_running))
+        later = await db.transact(function)
+        is_over.set()
+        assert await later == 2
+
+    asyncio.run(main())
 
 
 def test_contended_transactions_take_turns(db, key):

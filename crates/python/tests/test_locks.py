@@ -54,7 +54,7 @@ def test_a_paused_holder_learns_of_its_loss(cluster, db, key):
         with db.lock({key.decode()!r}, ttl=2) as lock:
             print("held", flush=True)
             lock.wait_lost()
-            db.put({key!r}, "late", fence=lock)
+            db.put({key!r}, "late")
     """)
     assert holder.stdout.readline() == "held\n"
     holder.send_signal(signal.SIGSTOP)
@@ -64,14 +64,12 @@ def test_a_paused_holder_learns_of_its_loss(cluster, db, key):
     assert db.get(key) is None
 
 
-def test_only_a_fenced_read_keeps_the_former_holder_out(db, key):
+def test_a_fenced_read_keeps_the_former_holder_out(db, key):
     with db.lock(key.decode()) as first:
         late = first.fence
     with db.lock(key.decode()) as second:
-        assert db.get(key) is None
-        db.put(key, "late", fence=late)
-        assert db.get(key, fence=second) == b"late"
+        assert db.get(key, fence=second) is None
         with pytest.raises(ringleader.FencedError):
-            db.put(key, "too late", fence=late)
+            db.put(key, "late", fence=late)
         with pytest.raises(ringleader.FencedError):
             db.get_many([key], fence=late)

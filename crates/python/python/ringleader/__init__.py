@@ -22,9 +22,10 @@ from ._errors import (
     UnavailableError,
     UnknownOutcomeError,
 )
-from ._values import Event, Fence, Item, Listing
+from ._values import UNFENCED, Event, Fence, Item, Listing
 
 __all__ = [
+    "UNFENCED",
     "Client",
     "CompactedError",
     "ConditionFailedError",

@@ -4,21 +4,20 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from types import EllipsisType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from ._errors import ConditionFailedError, Error
+from ._fences import FencingLock, as_fences
 from ._settings import BaseClient
 from ._shared import (
     BaseLease,
-    BaseLock,
     BaseWatch,
     Deadline,
     Renewed,
-    as_fence,
     as_lifetime,
     as_prefix_to_delete,
 )
-from ._transactions import BaseTransaction, commit, validate, warn_in_transaction
+from ._transactions import BaseTransaction, commit, for_keys, validate
 from ._values import (
     OMITTED,
     Data,
@@ -29,6 +28,7 @@ from ._values import (
     Listing,
     Omitted,
     Seconds,
+    Unfenced,
     Values,
     as_bytes,
     as_condition,
@@ -70,8 +70,21 @@ class Lease(BaseLease, Held):
     """Keys that are put with it are deleted shortly after it ends."""
 
 
-class Lock(BaseLock, Held):
-    """A lock, or the leadership of an election."""
+class Lock(FencingLock, Held):
+    """A lock, or the leadership of an election. The writes in its block carry its fence."""
+
+    def __enter__(self) -> "Self":
+        super().__enter__()
+        self._enter_block()
+        return self
+
+    def __exit__(self, failure: type[BaseException] | None, *_: object) -> None:
+        self._leave_block()
+        super().__exit__(failure)
+
+
+Fencing: TypeAlias = Lock | Fence | Unfenced | None
+"""A fence beside those of the locks around the call, or `UNFENCED` for none at all."""
 
 
 class Watch(BaseWatch):
@@ -79,7 +92,7 @@ class Watch(BaseWatch):
 
     def __enter__(self) -> "Self":
         if self._must_open():
-            connection = self._client._connection()
+            connection = for_keys(self._client)
             self._note_opened(finish(connection.watch(*self._arguments)), connection)
         return self
 
@@ -150,23 +163,20 @@ class Client(BaseClient):
         """Ends its connections and watches, and the renewals of its leases. A later call connects again."""
         self._close()
 
-    def get(self, key: Data, *, fence: Lock | Fence | None = None) -> bytes | None:
-        """The value, or None if the key doesn't exist. With `fence`, no earlier holder's fenced write can follow it."""
-        warn_in_transaction(self)
-        found = finish(self._connection().get(as_bytes(key), as_fence(fence)))
+    def get(self, key: Data, *, fence: Fencing = None) -> bytes | None:
+        """The value, or None if the key doesn't exist. With `fence`, it fails if that grant has ended."""
+        found = finish(for_keys(self).get(as_bytes(key), as_fences(fence)))
         return found[0] if found else None
 
-    def get_item(self, key: Data, *, fence: Lock | Fence | None = None) -> Item | None:
+    def get_item(self, key: Data, *, fence: Fencing = None) -> Item | None:
         """As `get`, with the version."""
-        warn_in_transaction(self)
         key = as_bytes(key)
-        found = finish(self._connection().get(key, as_fence(fence)))
+        found = finish(for_keys(self).get(key, as_fences(fence)))
         return Item(key, *found) if found else None
 
-    def get_many(self, keys: Iterable[Data], *, fence: Lock | Fence | None = None) -> Values:
+    def get_many(self, keys: Iterable[Data], *, fence: Fencing = None) -> Values:
         """The values at one instant."""
-        warn_in_transaction(self)
-        return [found[0] if found else None for found in finish(self._connection().get_many(as_keys(keys), as_fence(fence)))]
+        return [found[0] if found else None for found in finish(for_keys(self).get_many(as_keys(keys), as_fences(fence)))]
 
     def put(
         self,
@@ -176,13 +186,13 @@ class Client(BaseClient):
         ttl: Seconds | None = None,
         lease: Lease | None = None,
         if_exists: bool | None = None,
-        if_value: Data | Omitted | None = OMITTED,
-        if_version: int | Omitted | None = OMITTED,
-        fence: Lock | Fence | None = None,
+        if_value: Data | Omitted = OMITTED,
+        if_version: int | Omitted = OMITTED,
+        fence: Fencing = None,
     ) -> int:
         """Returns the key's new version. Raises ConditionFailedError if an `if_…` doesn't hold."""
         condition = as_condition(if_exists, if_value, if_version)
-        return finish(self._connection().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fence(fence)))
+        return finish(for_keys(self).put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fences(fence)))
 
     def compare_and_set(
         self,
@@ -192,12 +202,12 @@ class Client(BaseClient):
         *,
         ttl: Seconds | None = None,
         lease: Lease | None = None,
-        fence: Lock | Fence | None = None,
+        fence: Fencing = None,
     ) -> bool:
         """Puts the value if the key has the expected one, or with None if it is absent. Returns whether it did."""
         condition = as_expectation(expected)
         try:
-            finish(self._connection().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fence(fence)))
+            finish(for_keys(self).put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fences(fence)))
         except ConditionFailedError:
             return False
         return True
@@ -206,38 +216,39 @@ class Client(BaseClient):
         self,
         key: Data,
         *,
-        if_value: Data | Omitted | None = OMITTED,
-        if_version: int | Omitted | None = OMITTED,
-        fence: Lock | Fence | None = None,
+        if_value: Data | Omitted = OMITTED,
+        if_version: int | Omitted = OMITTED,
+        fence: Fencing = None,
     ) -> bool:
         """Returns whether the key existed. Raises ConditionFailedError if an `if_…` doesn't hold."""
-        return finish(self._connection().delete(as_bytes(key), as_condition(None, if_value, if_version), as_fence(fence)))
+        return finish(for_keys(self).delete(as_bytes(key), as_condition(None, if_value, if_version), as_fences(fence)))
 
-    def delete_prefix(self, prefix: Data) -> int:
+    def delete_prefix(self, prefix: Data, *, fence: Fencing = None) -> int:
         """Deletes the keys with a prefix one by one, and returns their number. Keys that are written meanwhile may stay."""
-        return finish(self._connection().delete_prefix(as_prefix_to_delete(prefix)))
+        return finish(for_keys(self).delete_prefix(as_prefix_to_delete(prefix), as_fences(fence)))
 
     def count(self, prefix: Data = b"") -> int:
         """How many keys have this prefix. It shows no single instant."""
-        warn_in_transaction(self)
-        return finish(self._connection().count(as_bytes(prefix)))
+        return finish(for_keys(self).count(as_bytes(prefix)))
 
-    def incr(self, key: Data, by: int = 1) -> int:
+    def incr(self, key: Data, by: int = 1, *, fence: Fencing = None) -> int:
         """Adds to a decimal integer, and returns the sum. A missing key counts as 0."""
-        return finish(self._connection().increment(as_bytes(key), as_integer(by, "by", -(2**63))))
+        return finish(for_keys(self).increment(as_bytes(key), as_integer(by, "by", -(2**63)), as_fences(fence)))
 
     def ttl(self, key: Data) -> float | None:
         """The seconds that the key has left: `math.inf` if it has no TTL, and None if it doesn't exist."""
-        warn_in_transaction(self)
-        return finish(self._connection().ttl(as_bytes(key)))
+        return finish(for_keys(self).ttl(as_bytes(key)))
 
-    def expire(self, key: Data, ttl: Seconds | None) -> bool:
+    def expire(self, key: Data, ttl: Seconds | None, *, fence: Fencing = None) -> bool:
         """Lets the key live for `ttl` from now, or with None for ever. Returns whether it exists."""
-        return finish(self._connection().set_ttl(as_bytes(key), as_lifetime(ttl, None)[0]))
+        return finish(for_keys(self).set_ttl(as_bytes(key), as_lifetime(ttl, None)[0], as_fences(fence)))
 
-    def transact(self, function: Callable[[Transaction], T], *, fence: Lock | Fence | None = None) -> T:
-        """Calls the function, and makes its writes together. If something that it has read has changed, it is called again."""
-        connection = self._connection()
+    def transact(self, function: Callable[[Transaction], T], *, fence: Fencing = None) -> T:
+        """Calls the function, and makes its writes together. If something that it has read has changed, it is called again.
+
+        Inside the function, this client's calls for keys raise InvalidError.
+        """
+        connection = for_keys(self)
         run = finish(connection.transaction())
         while True:
             transaction = Transaction(connection)
@@ -251,7 +262,7 @@ class Client(BaseClient):
                 if inspect.iscoroutine(result):
                     result.close()
                     raise TypeError("the function is a coroutine function; use ringleader.asyncio")
-                if (again := finish(commit(run, fence))) is None:
+                if (again := finish(commit(transaction, run, fence))) is None:
                     return result
             run = again
 
@@ -266,14 +277,12 @@ class Client(BaseClient):
         keys_only: bool = False,
     ) -> Listing:
         """The keys with a prefix at one instant, in byte order. `after` and `before` are whole keys, and not included."""
-        warn_in_transaction(self)
         arguments = as_list_arguments(prefix, after, before, limit, descending=descending, keys_only=keys_only)
-        return Listing(*finish(self._connection().list(arguments)))
+        return Listing(*finish(for_keys(self).list(arguments)))
 
     def scan(self, prefix: Data = b"", *, after: Data = b"", limit: int | None = None, keys_only: bool = False) -> Iterator[Item]:
         """The keys with a prefix, in byte order. It is not a snapshot; `list` is. With `keys_only`, the values are empty."""
-        warn_in_transaction(self)
-        connection, most = self._connection(), None if limit is None else as_integer(limit, "limit", 0)
+        connection, most = for_keys(self), None if limit is None else as_integer(limit, "limit", 0)
         scan = finish(connection.scan(as_bytes(prefix), as_bytes(after), most, keys_only))
         while batch := finish(scan.next_batch()):
             yield from map(Item._make, batch)

@@ -76,14 +76,6 @@ class BaseLock(Renewed):
         return Fence(self.name, self.token)
 
 
-def as_fence(fence: BaseLock | Fence | None) -> Fence | None:
-    if not isinstance(fence, BaseLock):
-        return fence
-    if not fence.is_held:
-        raise LostError(f"not done: the lock {fence.name} is not held")
-    return fence.fence
-
-
 def as_lifetime(ttl: Seconds | None, lease: BaseLease | None) -> Lifetime:
     if lease is None:
         return None if ttl is None else as_milliseconds(ttl, "ttl"), None

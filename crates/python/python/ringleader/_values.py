@@ -1,7 +1,6 @@
 """What calls take and return."""
 
 import math
-import warnings
 from collections.abc import Iterable
 from datetime import timedelta
 from enum import Enum
@@ -15,7 +14,7 @@ Seconds: TypeAlias = float | timedelta
 
 
 class Omitted(Enum):
-    """The default of an argument for which an explicit None is probably a mistake."""
+    """The default of an argument for which an explicit None is an error."""
 
     OMITTED = "omitted"
 
@@ -24,6 +23,17 @@ class Omitted(Enum):
 
 
 OMITTED: Final = Omitted.OMITTED
+
+
+class Unfenced(Enum):
+    UNFENCED = "unfenced"
+
+    def __repr__(self) -> str:
+        return "ringleader.UNFENCED"
+
+
+UNFENCED: Final = Unfenced.UNFENCED
+"""As `fence`, it lets a call inside a lock's block go without the lock's fence."""
 
 
 class Item(NamedTuple):
@@ -103,21 +113,19 @@ def as_list_arguments(
 
 
 def as_condition(if_exists: bool | None, if_value: Data | Omitted | None, if_version: int | Omitted | None) -> bool | int | bytes | None:
-    conditions: list[bool | int | bytes] = [] if if_exists is None else [bool(if_exists)]
-    if if_value is not None and if_value is not OMITTED:
-        conditions.append(as_bytes(if_value))
-    if if_version is not None and if_version is not OMITTED:
-        conditions.append(as_integer(if_version, "if_version", 0))
-    if len(conditions) > 1:
-        raise InvalidError("give at most one of if_exists, if_value and if_version")
-    if conditions:
-        return conditions[0]
     # `get` returns None for a missing key, so a loop that passes on what it has read would overwrite other writers.
     if if_value is None or if_version is None:
         name = "if_value" if if_value is None else "if_version"
-        advice = "use compare_and_set, where None means that the key is absent, or leave the argument out"
-        warnings.warn(f"{name}=None is no condition, so this write is always made; {advice}", stacklevel=3)
-    return None
+        advice = "to demand that the key is absent, use compare_and_set or if_exists=False; for no condition, leave the argument out"
+        raise InvalidError(f"{name}=None is not a condition; {advice}")
+    conditions: list[bool | int | bytes] = [] if if_exists is None else [bool(if_exists)]
+    if if_value is not OMITTED:
+        conditions.append(as_bytes(if_value))
+    if if_version is not OMITTED:
+        conditions.append(as_integer(if_version, "if_version", 0))
+    if len(conditions) > 1:
+        raise InvalidError("give at most one of if_exists, if_value and if_version")
+    return conditions[0] if conditions else None
 
 
 def as_expectation(expected: Data | None) -> bool | bytes:

@@ -3,22 +3,21 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from types import EllipsisType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from ._errors import ConditionFailedError, Error
 from ._event_loop import finish, wait
+from ._fences import FencingLock, as_fences
 from ._settings import BaseClient
 from ._shared import (
     BaseLease,
-    BaseLock,
     BaseWatch,
     Deadline,
     Renewed,
-    as_fence,
     as_lifetime,
     as_prefix_to_delete,
 )
-from ._transactions import BaseTransaction, commit, validate, warn_in_transaction
+from ._transactions import BaseTransaction, commit, for_keys, validate
 from ._values import (
     OMITTED,
     Data,
@@ -29,6 +28,7 @@ from ._values import (
     Listing,
     Omitted,
     Seconds,
+    Unfenced,
     Values,
     as_bytes,
     as_condition,
@@ -70,8 +70,21 @@ class Lease(BaseLease, Held):
     """Keys that are put with it are deleted shortly after it ends."""
 
 
-class Lock(BaseLock, Held):
-    """A lock, or the leadership of an election."""
+class Lock(FencingLock, Held):
+    """A lock, or the leadership of an election. The writes in its block carry its fence."""
+
+    async def __aenter__(self) -> "Self":
+        await super().__aenter__()
+        self._enter_block()
+        return self
+
+    async def __aexit__(self, failure: type[BaseException] | None, *_: object) -> None:
+        self._leave_block()
+        await super().__aexit__(failure)
+
+
+Fencing: TypeAlias = Lock | Fence | Unfenced | None
+"""A fence beside those of the locks around the call, or `UNFENCED` for none at all."""
 
 
 class Watch(BaseWatch):
@@ -79,7 +92,7 @@ class Watch(BaseWatch):
 
     async def __aenter__(self) -> "Self":
         if self._must_open():
-            connection = self._client._connection()
+            connection = for_keys(self._client)
             self._note_opened(await finish(connection.watch(*self._arguments)), connection)
         return self
 
@@ -146,20 +159,17 @@ class Client(BaseClient):
     async def close(self) -> None:
         self._close()
 
-    async def get(self, key: Data, *, fence: Lock | Fence | None = None) -> bytes | None:
-        warn_in_transaction(self)
-        found = await finish(self._connection().get(as_bytes(key), as_fence(fence)))
+    async def get(self, key: Data, *, fence: Fencing = None) -> bytes | None:
+        found = await finish(for_keys(self).get(as_bytes(key), as_fences(fence)))
         return found[0] if found else None
 
-    async def get_item(self, key: Data, *, fence: Lock | Fence | None = None) -> Item | None:
-        warn_in_transaction(self)
+    async def get_item(self, key: Data, *, fence: Fencing = None) -> Item | None:
         key = as_bytes(key)
-        found = await finish(self._connection().get(key, as_fence(fence)))
+        found = await finish(for_keys(self).get(key, as_fences(fence)))
         return Item(key, *found) if found else None
 
-    async def get_many(self, keys: Iterable[Data], *, fence: Lock | Fence | None = None) -> Values:
-        warn_in_transaction(self)
-        return [found[0] if found else None for found in await finish(self._connection().get_many(as_keys(keys), as_fence(fence)))]
+    async def get_many(self, keys: Iterable[Data], *, fence: Fencing = None) -> Values:
+        return [found[0] if found else None for found in await finish(for_keys(self).get_many(as_keys(keys), as_fences(fence)))]
 
     async def put(
         self,
@@ -169,12 +179,12 @@ class Client(BaseClient):
         ttl: Seconds | None = None,
         lease: Lease | None = None,
         if_exists: bool | None = None,
-        if_value: Data | Omitted | None = OMITTED,
-        if_version: int | Omitted | None = OMITTED,
-        fence: Lock | Fence | None = None,
+        if_value: Data | Omitted = OMITTED,
+        if_version: int | Omitted = OMITTED,
+        fence: Fencing = None,
     ) -> int:
         condition = as_condition(if_exists, if_value, if_version)
-        return await finish(self._connection().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fence(fence)))
+        return await finish(for_keys(self).put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fences(fence)))
 
     async def compare_and_set(
         self,
@@ -184,11 +194,11 @@ class Client(BaseClient):
         *,
         ttl: Seconds | None = None,
         lease: Lease | None = None,
-        fence: Lock | Fence | None = None,
+        fence: Fencing = None,
     ) -> bool:
         condition = as_expectation(expected)
         try:
-            await finish(self._connection().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fence(fence)))
+            await finish(for_keys(self).put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fences(fence)))
         except ConditionFailedError:
             return False
         return True
@@ -197,31 +207,29 @@ class Client(BaseClient):
         self,
         key: Data,
         *,
-        if_value: Data | Omitted | None = OMITTED,
-        if_version: int | Omitted | None = OMITTED,
-        fence: Lock | Fence | None = None,
+        if_value: Data | Omitted = OMITTED,
+        if_version: int | Omitted = OMITTED,
+        fence: Fencing = None,
     ) -> bool:
-        return await finish(self._connection().delete(as_bytes(key), as_condition(None, if_value, if_version), as_fence(fence)))
+        return await finish(for_keys(self).delete(as_bytes(key), as_condition(None, if_value, if_version), as_fences(fence)))
 
-    async def delete_prefix(self, prefix: Data) -> int:
-        return await finish(self._connection().delete_prefix(as_prefix_to_delete(prefix)))
+    async def delete_prefix(self, prefix: Data, *, fence: Fencing = None) -> int:
+        return await finish(for_keys(self).delete_prefix(as_prefix_to_delete(prefix), as_fences(fence)))
 
     async def count(self, prefix: Data = b"") -> int:
-        warn_in_transaction(self)
-        return await finish(self._connection().count(as_bytes(prefix)))
+        return await finish(for_keys(self).count(as_bytes(prefix)))
 
-    async def incr(self, key: Data, by: int = 1) -> int:
-        return await finish(self._connection().increment(as_bytes(key), as_integer(by, "by", -(2**63))))
+    async def incr(self, key: Data, by: int = 1, *, fence: Fencing = None) -> int:
+        return await finish(for_keys(self).increment(as_bytes(key), as_integer(by, "by", -(2**63)), as_fences(fence)))
 
     async def ttl(self, key: Data) -> float | None:
-        warn_in_transaction(self)
-        return await finish(self._connection().ttl(as_bytes(key)))
+        return await finish(for_keys(self).ttl(as_bytes(key)))
 
-    async def expire(self, key: Data, ttl: Seconds | None) -> bool:
-        return await finish(self._connection().set_ttl(as_bytes(key), as_lifetime(ttl, None)[0]))
+    async def expire(self, key: Data, ttl: Seconds | None, *, fence: Fencing = None) -> bool:
+        return await finish(for_keys(self).set_ttl(as_bytes(key), as_lifetime(ttl, None)[0], as_fences(fence)))
 
-    async def transact(self, function: Callable[[Transaction], Awaitable[T]], *, fence: Lock | Fence | None = None) -> T:
-        connection = self._connection()
+    async def transact(self, function: Callable[[Transaction], Awaitable[T]], *, fence: Fencing = None) -> T:
+        connection = for_keys(self)
         run = await finish(connection.transaction())
         while True:
             transaction = Transaction(connection)
@@ -232,7 +240,7 @@ class Client(BaseClient):
                 if (again := await finish(validate(run))) is None:
                     raise
             else:
-                if (again := await finish(commit(run, fence))) is None:
+                if (again := await finish(commit(transaction, run, fence))) is None:
                     return result
             run = again
 
@@ -246,13 +254,11 @@ class Client(BaseClient):
         descending: bool = False,
         keys_only: bool = False,
     ) -> Listing:
-        warn_in_transaction(self)
         arguments = as_list_arguments(prefix, after, before, limit, descending=descending, keys_only=keys_only)
-        return Listing(*await finish(self._connection().list(arguments)))
+        return Listing(*await finish(for_keys(self).list(arguments)))
 
     async def scan(self, prefix: Data = b"", *, after: Data = b"", limit: int | None = None, keys_only: bool = False) -> AsyncIterator[Item]:
-        warn_in_transaction(self)
-        connection, most = self._connection(), None if limit is None else as_integer(limit, "limit", 0)
+        connection, most = for_keys(self), None if limit is None else as_integer(limit, "limit", 0)
         scan = await finish(connection.scan(as_bytes(prefix), as_bytes(after), most, keys_only))
         while batch := await finish(scan.next_batch()):
             for item in batch:

@@ -62,5 +62,5 @@ def ringleader_client(ringleader_cluster: str, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setenv("DHT_LEADERS", ringleader_cluster)
     with Client(ringleader_cluster) as client:
         finish(client._connection().end_leases_and_locks())
-        finish(client._connection().delete_prefix(b""))
+        finish(client._connection().delete_prefix(b"", (None, [])))
         yield client
