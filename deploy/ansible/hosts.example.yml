@@ -6,6 +6,8 @@ all:
   vars:
     ansible_user: admin       # logs in by ssh, and may use sudo
     ansible_become: true
+    # Only for a network that encrypts by itself: anyone who reaches the ports of a new cluster may then do everything.
+    # insecure: true
 
 # The viewleaders: 1, 3 or 5 machines.
 viewleader:

@@ -7,6 +7,9 @@
   serial: 1
   any_errors_fatal: true
   gather_facts: false
+  vars:
+    # The commands run on a viewleader that stays, with its certificate.
+    other: "{{ groups.viewleader | reject('in', ansible_play_hosts_all) | first | default(groups.viewleader[0]) }}"
   environment:
     DHT_LEADERS: "{{ groups.viewleader | map('regex_replace', '$', ':39000') | join(',') }}"
   tasks:
@@ -15,8 +18,13 @@
         that: ansible_limit is defined
         fail_msg: "Say which host to remove: ansible-playbook remove.yml --limit HOST"
 
+    - name: Install dhtctl-as-server
+      ansible.builtin.copy: { src: dhtctl-as-server, dest: /usr/local/bin/, mode: "0755" }
+      delegate_to: "{{ other }}"
+
     - name: Move its data to other storage nodes
-      ansible.builtin.command: dhtctl rm_server {{ inventory_hostname }}:38000
+      ansible.builtin.command: dhtctl-as-server rm_server {{ inventory_hostname }}:38000
+      delegate_to: "{{ other }}"
       register: removal
       # 1: it was removed before.
       failed_when: removal.rc not in [0, 1]
@@ -24,12 +32,14 @@
       when: "'storaged' in group_names"
 
     - name: List the viewleaders
-      ansible.builtin.command: dhtctl leaders --output raw
+      ansible.builtin.command: dhtctl-as-server leaders --output raw
+      delegate_to: "{{ other }}"
       register: members
       changed_when: false
 
     - name: Remove its viewleader
-      ansible.builtin.command: dhtctl leaders remove {{ inventory_hostname }}:39000
+      ansible.builtin.command: dhtctl-as-server leaders remove {{ inventory_hostname }}:39000
+      delegate_to: "{{ other }}"
       when: inventory_hostname ~ ':39000' in members.stdout_lines
 
     - name: Stop its servers

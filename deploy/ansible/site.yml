@@ -11,7 +11,8 @@
     viewleaders: "{{ groups.viewleader | map('regex_replace', '$', ':39000') | join(',') }}"
   tasks:
     - name: Install dhtctl
-      ansible.builtin.copy: { src: "{{ programs }}/dhtctl", dest: /usr/local/bin/, mode: "0755" }
+      ansible.builtin.copy: { src: "{{ item }}", dest: /usr/local/bin/, mode: "0755" }
+      loop: ["{{ programs }}/dhtctl", dhtctl-as-server]
 
     - name: Create directories for settings
       ansible.builtin.file: { path: "{{ item }}", state: directory, mode: "0755" }
@@ -28,24 +29,23 @@
       ansible.builtin.command: sysctl --load /etc/sysctl.d/60-ringleader.conf
       when: ports is changed
 
-    - name: Look for viewleaders that belong to a cluster
-      ansible.builtin.stat: { path: /var/lib/ringleader/viewleader/member.json }
-      loop: "{{ groups.viewleader }}"
-      delegate_to: "{{ item }}"
-      run_once: true
-      ignore_unreachable: true
-      register: members
+    - name: Look at the cluster
+      ansible.builtin.import_tasks: encryption.yml
 
-    # Written once: a viewleader's data directory remembers the cluster.
+    # A viewleader's data directory remembers the cluster, so this counts only while the directory is empty.
     - name: Tell new viewleaders whether to found a cluster or to join one
       ansible.builtin.template:
         src: first-start.conf.j2
         dest: /etc/systemd/system/viewleader.service.d/first-start.conf
-        force: false
+        force: "{{ not cluster_exists }}"
         mode: "0644"
       vars:
-        cluster_exists: "{{ members.results | map(attribute='stat.exists', default=false) is any }}"
+        founds: "{{ not cluster_exists and (is_plain or inventory_hostname == first_viewleader) }}"
       when: "'viewleader' in servers"
+
+    - name: Found an encrypted cluster
+      ansible.builtin.include_tasks: found.yml
+      when: not cluster_exists and not is_plain and inventory_hostname == first_viewleader
 
     # One that crashes again and again is active after each start. So after a crash, the same process must stay for a while.
     - name: Look for servers that don't run
@@ -59,10 +59,19 @@
       register: states
       changed_when: false
       failed_when: false
+      check_mode: false
+
+    - name: List them
+      ansible.builtin.set_fact:
+        stopped_servers: "{{ states.results | rejectattr('rc', 'eq', 0) | map(attribute='item') | list }}"
+
+    - name: Admit new hosts
+      ansible.builtin.include_tasks: admit.yml
+      when: not is_plain
 
     - name: Install and start them
       ansible.builtin.include_tasks: server.yml
-      loop: "{{ states.results | rejectattr('rc', 'eq', 0) | map(attribute='item') | list }}"
+      loop: "{{ stopped_servers }}"
       loop_control: { loop_var: server }
 
 - name: Upgrade the servers, one after the other
@@ -76,3 +85,7 @@
       ansible.builtin.include_tasks: upgrade.yml
       loop: "{{ servers }}"
       loop_control: { loop_var: server }
+
+    - name: Delete what only the first start has needed
+      ansible.builtin.include_tasks: founded.yml
+      when: not is_plain

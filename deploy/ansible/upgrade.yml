@@ -11,7 +11,7 @@
       when: up_to_date.rc != 0
   rescue:
     - name: Look for the reason
-      ansible.builtin.shell: dhtctl status; journalctl --unit {{ server }} --lines 20 --no-pager
+      ansible.builtin.shell: dhtctl-as-server status; journalctl --unit {{ server }} --lines 20 --no-pager
       environment: { DHT_LEADERS: "{{ viewleaders }}" }
       register: reason
       changed_when: false

@@ -5,7 +5,7 @@
   ansible.builtin.shell: |
     crashes=0
     for second in $(seq {{ wait_seconds | default(600) }}); do
-        if dhtctl status --output json | grep --quiet '"whole": true'; then exit 0; fi
+        if dhtctl-as-server status --output json | grep --quiet '"whole": true'; then exit 0; fi
         process=$(systemctl show --value --property=MainPID {{ server }})
         if [ "$process" = 0 ] || [ "$process" != "${before:-$process}" ]; then crashes=$((crashes + 1)); fi
         before=$process

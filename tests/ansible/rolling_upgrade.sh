@@ -152,7 +152,13 @@ say "four machines run, each with its own systemd and sshd"
 
 write_hosts 1 2 3
 must site -e "programs=$work/first"
-say "installed on three hosts"
+status=0
+"$directory/dhtctl" setr open yes 2> /dev/null || status=$?
+[ $status = 5 ] || fail "a client without credentials has ended with $status"
+add_user="dhtctl-as-server --leaders $DHT_LEADERS user add root --allow read,write,watch,lock,operate --output raw"
+DHT_TOKEN=$(ansible -i "$work/hosts.yml" 10.0.0.2 -m command -a "$add_user" | grep ^rl_)
+export DHT_TOKEN
+say "installed on three hosts, and closed to clients without credentials"
 must site -e "programs=$work/first"
 grep --quiet 'changed=[1-9]' "$ansible_log" && { cat "$ansible_log" >&2; fail "a second run has changed something"; }
 say "a second run changes nothing"
@@ -193,3 +199,14 @@ cmp "$work/expected" "$work/answers"
 grep ^get "$work/requests" | "$directory/dhtctl" batch - > "$work/found"
 diff <(grep = "$work/expected") "$work/found" > "$work/missing" || { head "$work/missing" >&2; fail "writes are missing"; }
 say "no request has failed, and all $(wc -l < "$work/found") writes are there"
+
+# The playbook of release 0.7 has installed such clusters without being asked.
+unset DHT_TOKEN
+export DHT_LEADERS=10.0.0.4:39000
+sed -i '/^  hosts:/s/{.*}/{ 10.0.0.4: }/' "$work/hosts.yml"
+must site -e "programs=$work/first" -e insecure=true
+"$directory/dhtctl" setr open yes > /dev/null
+must site -e "programs=$work/second"
+check_programs storaged
+[ "$("$directory/dhtctl" getr open)" = yes ] || fail "an upgrade has cut off the clients of a cluster without encryption"
+say "a cluster without encryption is installed on request, and stays so"
