@@ -354,3 +354,21 @@ async fn the_console_lists_namespaces_and_shows_names_as_text() -> Result<()> {
     browser.await_text("#namespace-rows", |text| text.starts_with("bank") && !text.contains("shop"))?;
     browser.await_text("#front-rows", |text| text.contains("<i>y</i>")).map(drop)
 }
+
+/// Guards against a port that serves an encrypted cluster to clients without credentials.
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_secure_playground_serves_only_tenants() -> Result<()> {
+    let playground = small_playground(&["--secure"])?;
+    let (leaders, directory) = (playground.leaders()?, playground.directory());
+    let identity = format!("--identity-dir {}", directory.join("identity").display());
+    json(&leaders, &format!("namespace create shop {identity}"))?;
+    json(&leaders, &format!("namespace credentials shop {} {identity}", directory.join("shop").display()))?;
+    for front in playground.of(Role::Etcd)? {
+        Etcd::of_tenant(&front.grpc, &directory.join("shop")).await?.put("a", "1").await?;
+        ensure!(Etcd::at(&front.grpc)?.put("a", "2").await.is_err(), "a plain client has written");
+        let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", front.pid))?;
+        ensure!(!arguments.contains("--listen") && !arguments.contains("--metrics"), "{arguments}");
+    }
+    Ok(())
+}

@@ -50,6 +50,19 @@ pub(crate) struct Process {
     pub(crate) added: bool,
 }
 
+impl Process {
+    /// Leaves an etcd front only its port for tenants, which is encrypted and needs credentials.
+    pub(super) fn close_plain_ports(&mut self) {
+        if let Some(tenants) = self.tenants.clone() {
+            (self.grpc, self.http, self.metrics) = (tenants.clone(), tenants, None);
+        }
+    }
+
+    pub(super) fn serves_only_tenants(&self) -> bool {
+        self.tenants.as_ref() == Some(&self.grpc)
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ClusterFile {
     pub(crate) processes: Vec<Process>,

@@ -37,7 +37,7 @@ pub(crate) struct PlaygroundFlags {
     /// Encrypt all connections, as on a shared network.
     #[arg(long)]
     pub(crate) secure: bool,
-    /// Also start two fronts that serve etcd's API, for the namespace `default` and for tenants.
+    /// Also start two fronts that serve etcd's API, for the namespace `default` and for tenants. With --secure, only for tenants.
     #[arg(long)]
     pub(crate) etcd: bool,
     /// Also keep a continuous backup in this directory. [default: backup, in --data-dir]

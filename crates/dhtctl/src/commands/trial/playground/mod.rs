@@ -53,6 +53,9 @@ pub(crate) async fn run(flags: &PlaygroundFlags) -> Result<Exit, Failure> {
     let (mut cluster, mut reserved) = plan(flags, &path)?;
     ports::plan_fronts(flags, &mut cluster, &mut reserved, &path)?;
     let identity = identity(flags, &path).await?;
+    if identity.is_some() {
+        cluster.processes.iter_mut().for_each(Process::close_plain_ports);
+    }
     let connector = match &identity {
         Some(directory) => Connector::new(None, user_credentials(directory)?),
         None => Connector::default(),
@@ -115,7 +118,7 @@ async fn serve(
         output::line(&hint)?;
     }
     if let Some(front) = cluster.of(Role::Etcd).next() {
-        output::line(&format!("So can clients of etcd: etcdctl --endpoints {} put greeting hello", front.grpc))?;
+        output::line(&etcd_hint(front))?;
     }
     let backup = flags.backup.clone().map(|given| given.unwrap_or_else(|| directory.join("backup")));
     if let Some(backup) = &backup {
@@ -197,6 +200,18 @@ fn redis_hint(cluster: &ClusterFile, identity: Option<&IdentityDirectory>) -> Op
         format!(" --tls --cacert {path}/authorities.pem --cert {path}/user.pem --key {path}/user.pem")
     });
     Some(format!("Redis clients can connect, too: redis-cli -p {port}{}", tls.unwrap_or_default()))
+}
+
+fn etcd_hint(front: &Process) -> String {
+    let address = &front.grpc;
+    if !front.serves_only_tenants() {
+        return format!("So can clients of etcd: etcdctl --endpoints {address} put greeting hello");
+    }
+    format!(
+        "So can clients of etcd, with the credentials of a namespace:\n  \
+         dhtctl namespace create shop && dhtctl namespace credentials shop ./shop\n  \
+         etcdctl --endpoints https://{address} --cacert shop/ca.pem --cert shop/client.pem --key shop/client.key put greeting hello"
+    )
 }
 
 fn processes_table(cluster: &ClusterFile, view: &View, directory: &Path) -> String {

@@ -222,11 +222,10 @@ impl Processes {
     }
 
     fn arguments(&self, process: &Process) -> Vec<String> {
-        let mut arguments = vec![
-            "--exit-with-parent".to_owned(),
-            format!("--listen={}", process.grpc),
-            format!("--advertise={}", process.grpc),
-        ];
+        let mut arguments = vec!["--exit-with-parent".to_owned(), format!("--advertise={}", process.grpc)];
+        if !process.serves_only_tenants() {
+            arguments.push(format!("--listen={}", process.grpc));
+        }
         if process.role != Role::Etcd {
             arguments
                 .extend([format!("--data-dir={}", process.data_dir.display()), format!("--http={}", process.http)]);
@@ -241,7 +240,8 @@ impl Processes {
                 format!("--expect-nodes={}", self.expect_nodes),
             ]),
             Role::Etcd => {
-                arguments.extend([format!("--leaders={}", self.peers), "--namespace=default".to_owned()]);
+                arguments.push(format!("--leaders={}", self.peers));
+                arguments.extend((!process.serves_only_tenants()).then(|| "--namespace=default".to_owned()));
                 arguments.extend(self.cluster.of(Role::Etcd).map(|front| format!("--advertise={}", front.grpc)));
                 arguments.extend(process.metrics.iter().map(|address| format!("--metrics={address}")));
                 arguments.extend(process.tenants.iter().map(|address| format!("--tenants={address}")));

@@ -1,6 +1,6 @@
 //! Waits until a new cluster can serve requests.
 
-use super::cluster_file::{ClusterFile, Role};
+use super::cluster_file::{ClusterFile, Process, Role};
 use crate::connection::client_errors::to_failure;
 use client::{Client, ClusterStatus, Connector, Error, Leaders, Options};
 use daemon::Failure;
@@ -59,7 +59,7 @@ async fn become_ready(
     }
     for front in cluster.of(Role::Etcd) {
         *obstacle = format!("the etcd front at {} has not loaded its namespace", front.http);
-        while !is_loaded(&front.http).await.unwrap_or(false) {
+        while !is_loaded(front).await.unwrap_or(false) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -92,8 +92,12 @@ fn obstacle_in(status: &ClusterStatus) -> Option<String> {
 }
 
 /// A damaged namespace counts, too: its clients hear why it isn't served.
-async fn is_loaded(address: &str) -> std::io::Result<bool> {
-    let (mut socket, mut answer) = (tokio::net::TcpStream::connect(address).await?, String::new());
+async fn is_loaded(front: &Process) -> std::io::Result<bool> {
+    let (mut socket, mut answer) = (tokio::net::TcpStream::connect(&front.http).await?, String::new());
+    // The namespace of a tenant is loaded when its first client comes.
+    if front.serves_only_tenants() {
+        return Ok(true);
+    }
     socket.write_all(b"GET /health?serializable=true HTTP/1.0\r\n\r\n").await?;
     socket.read_to_string(&mut answer).await.map(|_| answer.starts_with("HTTP/1.0 200"))
 }
