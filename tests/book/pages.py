@@ -64,7 +64,7 @@ def cluster_settings(reader):
 def command_line(reader):
     reader.type("dhtctl playground")
     reader.read_on()
-    reader.type("dhtctl set a 1", "warning", "setr")
+    reader.type("dhtctl set a 1", "--server", "setr", code=2)
 
 
 def prepare_cargo(reader):

@@ -85,7 +85,7 @@ say "ten storage nodes have their share"
 "$dhtctl" nodes
 check "on ten nodes"
 
-"$dhtctl" cluster set replication 1
+"$dhtctl" cluster set replication 1 --yes
 first="127.0.0.1:$((port + 1))"
 for node in $("$dhtctl" nodes --output raw | grep -v "^$first$"); do "$dhtctl" node drain "$node"; done
 complete

@@ -32,7 +32,7 @@ pub(crate) struct GlobalFlags {
     // Not `global = true`, because `playground --leaders` is a number.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     leaders: Option<Vec<String>>,
-    /// The storage node for `print`, `set`, `get` and `query_all_keys`. [default: 127.0.0.1:38000]
+    /// The storage node for `set` and `get`, which need it, and for `print` and `query_all_keys`. [default: 127.0.0.1:38000]
     #[arg(long, value_name = "HOST:PORT", global = true, hide_short_help = true)]
     pub(crate) server: Option<String>,
     /// Directory with your certificate for encrypted clusters. [default: ~/.config/ringleader/identity, for servers on other

@@ -1,5 +1,6 @@
 //! Asks before something is lost.
 
+use super::waiting;
 use daemon::{Exit, Failure};
 use std::io::{IsTerminal, Write};
 
@@ -10,6 +11,7 @@ pub(crate) fn confirm(warning: &str, expected: &str, verb: &str) -> Result<(), F
             format!("can't ask whether to `{expected}`, because there is no terminal; check the list, then add --yes");
         return Err(Failure::usage(message));
     }
+    waiting::end();
     let mut stderr = std::io::stderr();
     let failed = |error: std::io::Error| Failure::unavailable(format!("can't ask for a confirmation: {error}"));
     write!(stderr, "\n{warning}To continue, type `{expected}`: ").and_then(|()| stderr.flush()).map_err(failed)?;

@@ -1,12 +1,14 @@
-//! Prefixes, TTLs, and nodes that are added to a playground.
+//! Prefixes, TTLs, questions before a loss, and nodes that are added to a playground.
 
-use crate::input::small_playground;
-use anyhow::Result;
+use crate::input::{small_playground, value};
+use anyhow::{Context, Result};
 use e2e::dhtctl_commands::exit_code::{NOT_FOUND, USAGE};
 use e2e::dhtctl_commands::{json, run, run_refused};
 use e2e::http_client::ask;
 use e2e::playground::await_condition;
-use e2e::{Role, free_address};
+use e2e::{Playground, Role, free_address};
+use std::io::Write;
+use std::process::{Command, Stdio};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prefixes_and_ttls() -> Result<()> {
@@ -31,6 +33,51 @@ async fn prefixes_and_ttls() -> Result<()> {
     assert!(matches!(json(leaders, "ttl 3")?["ttl_ms"].as_u64(), Some(300_000..=900_000)));
     run(leaders, "ttl 3 --remove", 0)?;
     assert_eq!(run(leaders, "ttl 3", 0)?.stdout, b"3 has no TTL\n");
+    Ok(())
+}
+
+/// Runs a command at a terminal, and types the answer. Returns its exit code.
+fn at_a_terminal(leaders: &[String], line: &str, answer: &str) -> Result<Option<i32>> {
+    let line = format!("{} {line} --leaders {}", e2e::playground::dhtctl().display(), leaders.join(","));
+    let mut terminal = Command::new("script");
+    let mut terminal =
+        terminal.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+    writeln!(terminal.stdin.as_mut().context("stdin is piped")?, "{answer}")?;
+    await_condition("the command has ended", || Ok(terminal.try_wait()?.is_some()))?;
+    Ok(terminal.wait()?.code())
+}
+
+/// Guards against commands that lose data although they don't seem to, and against questions that stop a script.
+#[test]
+#[ignore = "slow: needs script"]
+fn nothing_is_lost_by_surprise() -> Result<()> {
+    let variables = [("DHT_SEGMENT_SIZE", "4MiB"), ("DHT_PARTITIONS", "4")];
+    let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &variables)?;
+    let leaders = &playground.leaders()?;
+    for line in ["set a 1", "get a"] {
+        run_refused(leaders, line, USAGE, &["setr", "getr", "--server"])?;
+    }
+
+    let theirs = ["bench-00000001", "bench-00000003", "bench-00000000-0"];
+    theirs.iter().try_for_each(|key| run(leaders, &format!("setr {key} v"), 0).map(drop))?;
+    for workload in ["get", "mixed --value-bytes 5"] {
+        run(leaders, &format!("bench {workload} --keys 4 --seconds 1 --clients 1"), 0)?;
+        assert_eq!(json(leaders, "count")?["count"], 7, "a run uses the keys of the one before");
+    }
+    run(leaders, "bench txn1 --keys 4 --seconds 1 --clients 1", 0)?;
+    for key in theirs {
+        assert_eq!(value(leaders, key)?, "v", "{key}");
+    }
+
+    assert_eq!(at_a_terminal(leaders, "delr --all", "no")?, Some(NOT_FOUND));
+    assert_eq!(value(leaders, theirs[0])?, "v");
+    assert_eq!(at_a_terminal(leaders, "delr --all", "delete all keys")?, Some(0));
+    assert_eq!(json(leaders, "count")?["count"], 0);
+    for (line, code, replication) in [("2", NOT_FOUND, 3), ("3", 0, 3), ("2 --yes", 0, 2)] {
+        assert_eq!(at_a_terminal(leaders, &format!("cluster set replication {line}"), "no")?, Some(code), "{line}");
+        assert_eq!(json(leaders, "cluster show")?["replication"], replication, "{line}");
+    }
+    assert_eq!(json(leaders, "cluster set replication 1")?["replication"], 1);
     Ok(())
 }
 

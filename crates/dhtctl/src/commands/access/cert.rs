@@ -84,6 +84,7 @@ pub(crate) async fn cert(globals: &GlobalFlags, action: CertAction) -> Result<Ex
     match action {
         CertAction::Init(InitFlags { running: false, valid, .. }) => {
             let directory = globals.identity_directory()?;
+            refuse_to_replace(&directory)?;
             new_authority::create(&directory, valid.unwrap_or(new_authority::VALID)).await?;
             output::text(&format!(
                 "This host has the certificate authority of a new cluster now, in {}.\nStart the first viewleader here: \
@@ -108,6 +109,19 @@ pub(crate) async fn cert(globals: &GlobalFlags, action: CertAction) -> Result<Ex
         }
         CertAction::Finish(flags) => finish(globals, &flags).await,
     }
+}
+
+/// The certificates of a host that has joined a cluster, or of its operator, may be the only way into that cluster.
+fn refuse_to_replace(directory: &IdentityDirectory) -> Result<(), Failure> {
+    let has_certificates = directory.read(Holder::Host)?.is_some() || directory.read(Holder::User)?.is_some();
+    // A directory with an authority gets another refusal.
+    if has_certificates && directory.authority()?.is_none() {
+        return Err(Failure::usage(format!(
+            "{} has the certificates of another cluster; choose another --identity-dir, or delete this one if that cluster is gone",
+            directory.path().display()
+        )));
+    }
+    Ok(())
 }
 
 pub(crate) async fn token(globals: &GlobalFlags, action: JoinTokenAction) -> Result<Exit, Failure> {
@@ -351,7 +365,9 @@ mod tests {
             directory.write(Holder::Host, &file).unwrap();
             expiry_warning(&directory)
         };
+        assert_eq!(refuse_to_replace(&directory), Ok(()));
         assert_eq!(warning(45), None);
+        assert_eq!(refuse_to_replace(&directory).unwrap_err().exit, Exit::Usage, "`cert init` would replace it");
         assert!(warning(3).unwrap().contains("host/3f expires in 3 days"));
     }
 }

@@ -4,6 +4,7 @@ use super::prefix_flags::PrefixFlags;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, counted};
+use crate::terminal::question;
 use bytes::Bytes;
 use clap::Args;
 use client::ScanOptions;
@@ -49,4 +50,14 @@ pub(super) async fn delete(
         text += if count > NAMED_MAX { "\n  …" } else { "" };
     }
     output::print(globals.output, || text, || json!({ "count": count, "dry_run": dry_run }), || vec![count.to_string()])
+}
+
+/// Asks at a terminal. A script is not asked.
+pub(super) async fn confirm_deleting_all(globals: &GlobalFlags, cluster: &ClusterFlags) -> Result<(), Failure> {
+    if !question::is_attended() {
+        return Ok(());
+    }
+    let count = globals.connect_for_keys(cluster).await?.count(Bytes::new()).await.map_err(to_failure)?;
+    let (keys, leaders) = (counted(count as usize, "key"), globals.addresses(cluster)?.join(","));
+    question::confirm(&format!("The cluster at {leaders} has {keys}.\n"), "delete all keys", "deleted")
 }

@@ -3,7 +3,7 @@
 
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::GlobalFlags;
-use crate::terminal::output::{note, print as show};
+use crate::terminal::output::print as show;
 use clap::Args;
 use client::{Scratch, Sender};
 use daemon::{Exit, Failure};
@@ -34,14 +34,15 @@ fn server(globals: &GlobalFlags) -> Result<Scratch, Failure> {
     Ok(server.on_behalf_of(token.map_or(Sender::Unnamed, Sender::Token)))
 }
 
-/// In other stores, these commands are for the real keys.
-fn warn_without_server(globals: &GlobalFlags, command: &str) {
-    if globals.server.is_none() {
-        note(&format!(
-            "warning: `{command}` uses the scratch memory of one node, which is lost at its restart; use `setr` and `getr` for \
-             the cluster's keys, or name the node with --server"
-        ));
+/// In other stores, `set` and `get` are for the real keys.
+fn require_server(globals: &GlobalFlags, command: &str) -> Result<(), Failure> {
+    if globals.server.is_some() {
+        return Ok(());
     }
+    Err(Failure::usage(format!(
+        "use `setr` and `getr` for the cluster's keys; `{command}` is for the scratch memory of one node, which is lost at its \
+         restart, and needs --server HOST:PORT"
+    )))
 }
 
 pub(crate) async fn print(globals: &GlobalFlags, flags: PrintFlags) -> Result<Exit, Failure> {
@@ -52,7 +53,7 @@ pub(crate) async fn print(globals: &GlobalFlags, flags: PrintFlags) -> Result<Ex
 
 pub(crate) async fn set(globals: &GlobalFlags, flags: SetFlags) -> Result<Exit, Failure> {
     let SetFlags { name, value } = flags;
-    warn_without_server(globals, "set");
+    require_server(globals, "set")?;
     server(globals)?.set(name.clone(), value).await.map_err(to_failure)?;
     let text = || format!("set {name} in the scratch memory of {}", globals.server());
     show(globals.output, text, || json!({ "name": name, "outcome": "done" }), Vec::new)
@@ -60,7 +61,7 @@ pub(crate) async fn set(globals: &GlobalFlags, flags: SetFlags) -> Result<Exit, 
 
 pub(crate) async fn get(globals: &GlobalFlags, flags: GetFlags) -> Result<Exit, Failure> {
     let name = flags.name;
-    warn_without_server(globals, "get");
+    require_server(globals, "get")?;
     let Some(value) = server(globals)?.get(name.clone()).await.map_err(to_failure)? else {
         let message = format!("{name} is not in the scratch memory of {}; getr reads the cluster", globals.server());
         return Err(Failure::new(Exit::NotFound, message));

@@ -80,6 +80,9 @@ pub(crate) struct DelrFlags {
     /// Only show what --prefix or --all would delete.
     #[arg(long)]
     dry_run: bool,
+    /// Don't ask before --all deletes every key.
+    #[arg(long)]
+    yes: bool,
     /// Only if the key's value has this version.
     #[arg(long, value_name = "N", group = "condition")]
     if_version: Option<u64>,
@@ -149,6 +152,9 @@ pub(crate) async fn delr(globals: &GlobalFlags, flags: DelrFlags) -> Result<Exit
         let prefix = bytes(flags.prefix.unwrap_or_default());
         if prefix.is_empty() && !flags.all {
             return Err(Failure::usage("the prefix is empty; to delete every key, use --all"));
+        }
+        if flags.all && !flags.dry_run && !flags.yes {
+            prefixes::confirm_deleting_all(globals, &flags.cluster).await?;
         }
         return prefixes::delete(globals, &flags.cluster, prefix, flags.dry_run).await;
     };

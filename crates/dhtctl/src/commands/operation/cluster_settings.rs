@@ -4,6 +4,7 @@ use crate::commands::operation::rebalance::plan;
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, counted, print};
+use crate::terminal::question;
 use clap::{Args, Subcommand};
 use client::{Configure, GroupSize, Moves, Operation, Order};
 use daemon::{Exit, Failure};
@@ -39,6 +40,9 @@ pub(crate) enum Setting {
 pub(crate) struct Replication {
     #[arg(value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(REPLICATION_MAX)))]
     replicas: u8,
+    /// Don't ask before lowering it.
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
@@ -86,6 +90,11 @@ pub(crate) async fn run(globals: &GlobalFlags, action: ClusterAction) -> Result<
             return plan::run(globals, &Admin::new(globals, &cluster)?, Some(&Order::set_group_size(size))).await;
         }
         ClusterAction::Set(setting) => {
+            if let Setting::Replication(Replication { replicas, yes: false, cluster }) = &setting
+                && question::is_attended()
+            {
+                confirm_if_lower(&Admin::new(globals, cluster)?, *replicas).await?;
+            }
             let (cluster, change) = order(setting)?;
             (Admin::new(globals, &cluster)?, Some(change))
         }
@@ -99,11 +108,21 @@ pub(crate) async fn run(globals: &GlobalFlags, action: ClusterAction) -> Result<
     print(globals.output, || text(&moves, groups, level), || json(&moves, groups, level), || raw(&moves, groups))
 }
 
+async fn confirm_if_lower(admin: &Admin, replicas: u8) -> Result<(), Failure> {
+    let now = admin.view().await?.replication;
+    if replicas >= now {
+        return Ok(());
+    }
+    let risk = if replicas < 3 { " Keys will then stop if a single storage node fails." } else { "" };
+    let warning = format!("This deletes {} of the {now} copies of every key.{risk}\n", now - replicas);
+    question::confirm(&warning, "lower the replication", "changed")
+}
+
 fn order(setting: Setting) -> Result<(ClusterFlags, Order), Failure> {
     let nothing = Configure::default();
     let (cluster, change) = match setting {
         Setting::GroupSize(Groups { size, cluster, .. }) => return Ok((cluster, Order::set_group_size(size))),
-        Setting::Replication(Replication { replicas, cluster }) => {
+        Setting::Replication(Replication { replicas, cluster, .. }) => {
             (cluster, Configure { replication: Some(replicas), ..nothing })
         }
         Setting::ReplaceAfter(ReplaceAfter { time, cluster }) => {

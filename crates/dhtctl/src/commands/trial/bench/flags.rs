@@ -45,7 +45,9 @@ impl Workload {
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "Each client sends its next request when the last one was answered. A gap is a time without any success: \
-                  it shows how long a failure interrupts the service."
+                  it shows how long a failure interrupts the service.\n\n\
+                  The keys are called bench-00000000 and so on, and stay afterwards. Keys that another program has written under such \
+                  names are left alone."
 )]
 pub(crate) struct BenchFlags {
     /// What the clients do.

@@ -1,6 +1,7 @@
 //! The clients of a benchmark.
 
 use super::flags::{BenchFlags, Workload};
+use super::keys::{Taken, value};
 use crate::connection::client_errors::error_kind;
 use bytes::Bytes;
 use client::{Client, Error};
@@ -92,17 +93,17 @@ impl Results {
 }
 
 impl Load {
-    pub(super) fn new(client: Client, flags: &BenchFlags) -> Load {
-        let keys: Vec<Bytes> = (0..flags.keys).map(|number| Bytes::from(format!("bench-{number:08}"))).collect();
+    pub(super) fn new(client: Client, flags: &BenchFlags, taken: &Taken) -> Load {
+        let keys: Vec<Bytes> = taken.free_names().take(flags.keys as usize).collect();
         let partners = match flags.workload {
-            Workload::Txn1 | Workload::Txn2 | Workload::Read2 => partners(&client, &keys, flags.workload),
+            Workload::Txn1 | Workload::Txn2 | Workload::Read2 => partners(&client, &keys, flags.workload, taken),
             Workload::Put | Workload::Get | Workload::Mixed | Workload::Txn => Vec::new(),
         };
         Load {
             client,
             workload: flags.workload,
             clients: flags.clients,
-            value: Bytes::from(vec![b'v'; flags.value_bytes as usize]),
+            value: value(flags.value_bytes as usize),
             keys,
             partners,
             started: Instant::now(),
@@ -164,7 +165,7 @@ impl Load {
 }
 
 /// For each key, a second key: from the same partition for `txn1`, otherwise from another partition.
-fn partners(client: &Client, keys: &[Bytes], workload: Workload) -> Vec<Bytes> {
+fn partners(client: &Client, keys: &[Bytes], workload: Workload, taken: &Taken) -> Vec<Bytes> {
     let count = client.view().partition_count;
     let same = workload == Workload::Txn1;
     let mut last: BTreeMap<PartitionId, Bytes> = BTreeMap::new();
@@ -172,12 +173,12 @@ fn partners(client: &Client, keys: &[Bytes], workload: Workload) -> Vec<Bytes> {
     for (number, key) in keys.iter().enumerate() {
         let partition = count.partition_of(key);
         let fits = |other: &Bytes| (count.partition_of(other) == partition) == same && other != key;
-        let named = |attempt: u64| Bytes::from(format!("bench-{number:08}-{attempt}"));
+        let named = || taken.free_partners(number);
         let partner = if same {
-            last.insert(partition, key.clone()).or_else(|| (0..).map(named).find(fits))
+            last.insert(partition, key.clone()).or_else(|| named().find(fits))
         } else if count.get() == 1 {
             // There is only one partition.
-            Some(named(0))
+            named().next()
         } else {
             keys.iter()
                 .cycle()
@@ -185,9 +186,9 @@ fn partners(client: &Client, keys: &[Bytes], workload: Workload) -> Vec<Bytes> {
                 .take(64)
                 .find(|other| fits(other))
                 .cloned()
-                .or_else(|| (0..).map(named).find(fits))
+                .or_else(|| named().find(fits))
         };
-        partners.push(partner.unwrap_or_else(|| named(0)));
+        partners.extend(partner);
     }
     partners
 }

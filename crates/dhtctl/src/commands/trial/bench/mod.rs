@@ -2,6 +2,7 @@
 
 mod cpu_time;
 mod flags;
+mod keys;
 mod load;
 mod report;
 
@@ -13,13 +14,20 @@ use crate::terminal::output::{self, Format};
 use crate::terminal::waiting;
 use cpu_time::CpuTime;
 use daemon::{Exit, Failure};
+use flags::Workload;
+use keys::Taken;
 use load::{Load, Progress};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: BenchFlags) -> Result<Exit, Failure> {
     let client = globals.connect(&flags.cluster).await?;
-    let load = Arc::new(Load::new(client, &flags));
+    // Looking at the keys would bring them into the caches, so a run that writes nothing doesn't.
+    let taken = match flags.workload {
+        Workload::Get | Workload::Read2 if flags.reuse_keys => Taken::default(),
+        _ => Taken::find(&client, flags.keys, flags.value_bytes).await.map_err(to_failure)?,
+    };
+    let load = Arc::new(Load::new(client, &flags, &taken));
     if flags.workload.reads() && !flags.reuse_keys {
         load.write_all_keys().await.map_err(to_failure)?;
     }
