@@ -86,6 +86,11 @@ impl MayFail {
             MayFail::Zone => "any one zone",
         }
     }
+
+    /// Like [`MayFail::words`], with whether any one host may fail.
+    pub fn words_with_hosts(self, host_may_fail: bool) -> &'static str {
+        if self == MayFail::Node && host_may_fail { "any one storage node, or any one host" } else { self.words() }
+    }
 }
 
 /// What the planned [moves](crate::rebalance::Moves) lead to.
@@ -97,6 +102,8 @@ pub struct Outlook {
     /// Whether the nodes that stay are in enough zones for every partition to keep a majority without any one of them.
     /// Those that have been dead for longer than `replace-after` don't count.
     pub zones_suffice: bool,
+    /// The same for hosts, in a cluster without zones.
+    pub hosts_suffice: bool,
     /// Before the moves.
     pub now: Spread,
     /// After the moves.
@@ -117,7 +124,7 @@ pub struct Spread {
     pub peer_pairs: u64,
     /// The nodes that hold replicas.
     pub nodes: u32,
-    /// The partitions that would lose their majority with one zone.
+    /// The partitions that would lose their majority with one zone, or with one host where hosts count as zones.
     pub exposed_partitions: u32,
 }
 

@@ -27,7 +27,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         is_low: false,
     };
     let (members, bytes) = (vec![Vec::new(); partitions], vec![1 << 20; partitions]);
-    let mut problem = Problem { sites: (0..nodes).map(site).collect(), members, bytes, replicas, group_size };
+    let mut problem =
+        Problem { sites: (0..nodes).map(site).collect(), members, bytes, replicas, group_size, zones_are_hosts: false };
 
     let (begun, mut groups) = (Instant::now(), Groups::default());
     problem.members = place_all(&problem, &mut groups);

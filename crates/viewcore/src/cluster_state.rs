@@ -52,6 +52,9 @@ pub struct ClusterState {
     /// P65 (groups): the group size that an operator has set. Snapshots contain it separately, too.
     #[serde(skip)]
     pub chosen_group_size: Option<GroupSize>,
+    /// Whether a command has set the replication at protocol level 0.8 or later. Snapshots contain it separately, too.
+    #[serde(skip)]
+    pub is_replication_chosen: bool,
 }
 
 /// Viewleaders that were restored from a backup have lost fewer epochs than this. A node that claims to have seen more

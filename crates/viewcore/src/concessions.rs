@@ -3,8 +3,9 @@
 use crate::cluster_state::ClusterState;
 use crate::plan::layout::{Concession, Obstacle};
 use crate::words::{list, number, partitions, size};
-use types::NodeId;
+use crate::{hosts, zones};
 use types::health::{Severity, Trouble};
+use types::{NodeId, NodeInfo};
 
 /// The most nodes that a line names.
 const NAMED_MAX: usize = 8;
@@ -12,11 +13,14 @@ const LEAVES_ROOM: &str = "so that the disks keep room for new values";
 
 /// A replica that can't leave or can't be added is an alarm. Everything else is a notice.
 pub(crate) fn trouble(state: &ClusterState, concession: &Concession) -> Trouble {
-    let zone = |node: NodeId| state.node(node).map_or("", |info| &info.zone);
+    let are_hosts = hosts::are_zones(state);
+    let (unit, within) = (zones::unit(are_hosts), if are_hosts { "on" } else { "in" });
+    let name = |info: &NodeInfo| if are_hosts { hosts::of(&info.address) } else { info.zone.clone() };
+    let zone = |node: NodeId| state.node(node).map(name).unwrap_or_default();
     let line = match *concession {
         Concession::Held { node, replicas, bytes, obstacle } => {
             let held = format!("{} can't move off {node}", partitions(replicas));
-            let there = if zone(node).is_empty() { String::new() } else { format!(" to zone {}", zone(node)) };
+            let there = if zone(node).is_empty() { String::new() } else { format!(" to {unit} {}", zone(node)) };
             let cure = format!("add a storage node with {} of room{there}, or free that much", size(bytes));
             let waits = format!("the rebuild of {} of {node} waits, {LEAVES_ROOM}", partitions(replicas));
             return Severity::Warning.because(match obstacle {
@@ -24,9 +28,9 @@ pub(crate) fn trouble(state: &ClusterState, concession: &Concession) -> Trouble 
                 Obstacle::Room if state.node(node).is_some_and(|info| info.duty.leaves()) => format!("{waits}; {cure}"),
                 Obstacle::Room => format!("{waits}; start {node} again, or {cure}"),
                 Obstacle::Zones => format!(
-                    "{held}: they must stay in zone {} so that any one zone may fail, but its other nodes are dead or cordoned; \
+                    "{held}: they must stay {within} {unit} {} so that any one {unit} may fail, but its other nodes are dead or cordoned; \
                      start or uncordon one, or add a storage node there",
-                    zone_name(zone(node))
+                    zone_name(&zone(node))
                 ),
             });
         }
@@ -37,6 +41,12 @@ pub(crate) fn trouble(state: &ClusterState, concession: &Concession) -> Trouble 
                 size(bytes)
             ));
         }
+        Concession::Crowded { partitions: count, bytes } => format!(
+            "no host may fail: one host holds a majority of {}, because the disks of the other hosts lack room; add a storage node with \
+             {} of room on another host, or free that much",
+            partitions(count),
+            size(bytes)
+        ),
         Concession::TooSmall { node, fits, share, weight } => {
             let (fits, share) = (number(fits as usize), number(share as usize));
             let cure = match weight {
@@ -44,13 +54,15 @@ pub(crate) fn trouble(state: &ClusterState, concession: &Concession) -> Trouble 
                 None if zone(node).is_empty() => {
                     "no weight would help; enlarge its disk, or add a storage node".to_owned()
                 }
-                None => format!("no weight would help; enlarge its disk, or add a storage node to zone {}", zone(node)),
+                None => {
+                    format!("no weight would help; enlarge its disk, or add a storage node to {unit} {}", zone(node))
+                }
             };
             format!("the disk of {node} is too small for its share: it fits about {fits} of {share} replicas; {cure}")
         }
         Concession::LargeGroup { nodes } => {
             format!(
-                "a group has {nodes} nodes, because the zones are too unequal for smaller ones; add nodes to the smallest zone"
+                "a group has {nodes} nodes, because the {unit}s are too unequal for smaller ones; add nodes to the smallest {unit}"
             )
         }
         Concession::Strays { partitions: count } => format!(
@@ -61,8 +73,8 @@ pub(crate) fn trouble(state: &ClusterState, concession: &Concession) -> Trouble 
             "{node} holds {percent} % more than its weight asks for, because it has no zone; restart it with --zone"
         ),
         Concession::Uneven { node, percent, by_zones: true } => format!(
-            "{node} holds {percent} % more than its weight asks for, so that replicas are in different zones; add nodes to zone {}",
-            zone_name(zone(node))
+            "{node} holds {percent} % more than its weight asks for, so that replicas are {within} different {unit}s; add nodes to {unit} {}",
+            zone_name(&zone(node))
         ),
         Concession::Uneven { node, percent, by_zones: false } => format!(
             "{node} holds {percent} % more than its weight asks for, so that groups stay small; even out the weights, or raise \

@@ -48,6 +48,7 @@ pub mod distances;
 pub mod failure_detector;
 pub mod heartbeats;
 pub mod history;
+mod hosts;
 pub mod leader;
 mod lost_changes;
 pub mod notes;

@@ -6,7 +6,7 @@ use crate::view_change::begin_term;
 use std::sync::Arc;
 use types::limits::REPLICATION_MAX;
 use types::placement::GroupSize;
-use types::{Configure, Duty, Epoch, NodeId, Operation, PartitionId, View};
+use types::{Configure, Duty, Epoch, NodeId, Operation, PartitionId, ProtocolLevel, View};
 
 /// Allows any useful ratio, and keeps the sum of all weights far from overflow.
 const WEIGHT_MAX: u32 = 1_000_000;
@@ -144,6 +144,8 @@ impl ClusterState {
         }
         self.policy.replace_after_ms = replace_after_ms.or(self.policy.replace_after_ms);
         self.policy.moves_per_node = moves_per_node.unwrap_or(self.policy.moves_per_node);
+        // P83 (protocol level): the snapshots of a lower level can't contain this.
+        self.is_replication_chosen |= replication.is_some() && view.level >= ProtocolLevel::V0_8;
         let replication = replication.unwrap_or(view.replication);
         let fill_bytes_per_second = fill_bytes_per_second.unwrap_or(view.fill_bytes_per_second);
         if (replication, fill_bytes_per_second) != (view.replication, view.fill_bytes_per_second) {

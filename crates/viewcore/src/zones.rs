@@ -2,8 +2,11 @@
 //!
 //! The planner treats all nodes without a zone as one more zone. In truth they may be in any zone, so nothing that is promised to
 //! operators relies on them: see [`unknown`] and [`Zones::known_suffice`].
+//!
+//! P91 (hosts): if no node has a zone, [each host may count as one](hosts::are_zones).
 
 use crate::cluster_state::ClusterState;
+use crate::hosts;
 use std::collections::BTreeMap;
 use types::placement::MayFail;
 use types::{Configuration, NodeId, NodeInfo, PartitionId};
@@ -49,21 +52,34 @@ pub(crate) fn unknown(state: &ClusterState) -> Vec<NodeId> {
     state.nodes().filter(|info| info.zone.is_empty()).filter(matters).map(|info| info.id).collect()
 }
 
+/// What fails as a whole, in the words of messages.
+pub(crate) fn unit(are_hosts: bool) -> &'static str {
+    if are_hosts { "host" } else { "zone" }
+}
+
 /// The zone of each node, numbered from 0 without gaps.
-pub(crate) struct Zones(BTreeMap<NodeId, usize>);
+pub(crate) struct Zones {
+    numbers: BTreeMap<NodeId, usize>,
+    /// P91 (hosts).
+    pub(crate) are_hosts: bool,
+}
 
 impl Zones {
+    /// The zones that the planner goes by.
     pub(crate) fn of(state: &ClusterState) -> Zones {
-        let mut numbers = BTreeMap::new();
-        let zones = state.nodes().map(|info| {
-            let next = numbers.len();
-            (info.id, *numbers.entry(&info.zone).or_insert(next))
-        });
-        Zones(zones.collect())
+        match hosts::are_zones(state) {
+            true => Zones::of_hosts(state),
+            false => Zones { numbers: numbers(state, |info| &info.zone), are_hosts: false },
+        }
+    }
+
+    /// Each host as a zone, whatever zones the nodes have.
+    pub(crate) fn of_hosts(state: &ClusterState) -> Zones {
+        Zones { numbers: numbers(state, |info| hosts::of(&info.address)), are_hosts: true }
     }
 
     pub(crate) fn number(&self, node: NodeId) -> usize {
-        self.0.get(&node).copied().unwrap_or(0)
+        self.numbers.get(&node).copied().unwrap_or(0)
     }
 
     /// Whether these nodes are in enough zones.
@@ -76,9 +92,10 @@ impl Zones {
         self.known_suffice(state, |_| true)
     }
 
-    /// Whether the nodes that `count` are in enough zones. Draining and removed nodes never count, nor do nodes without a zone.
+    /// Whether the nodes that `count` are in enough zones. Draining and removed nodes never count, nor do nodes of an unknown zone.
     pub(crate) fn known_suffice(&self, state: &ClusterState, counts: impl Fn(NodeId) -> bool) -> bool {
-        let staying = state.nodes().filter(|info| !info.duty.leaves() && !info.zone.is_empty() && counts(info.id));
+        let is_known = |info: &NodeInfo| self.are_hosts || !info.zone.is_empty();
+        let staying = state.nodes().filter(|info| !info.duty.leaves() && is_known(info) && counts(info.id));
         state.view().is_some_and(|view| self.suffice(staying.map(|info| info.id), view.replication.into()))
     }
 
@@ -110,4 +127,14 @@ impl Zones {
         };
         state.configurations().map(of_partition).min().unwrap_or_default()
     }
+}
+
+/// Gives nodes with equal names the same number.
+fn numbers<'a, Name: Ord>(state: &'a ClusterState, name: impl Fn(&'a NodeInfo) -> Name) -> BTreeMap<NodeId, usize> {
+    let mut known = BTreeMap::new();
+    let numbers = state.nodes().map(|info| {
+        let next = known.len();
+        (info.id, *known.entry(name(info)).or_insert(next))
+    });
+    numbers.collect()
 }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use types::PartitionCount;
-use types::limits::{EXPECTED_NODES_DEFAULT, PARTITIONS_DEFAULT, REPLICATION_DEFAULT};
+use types::limits::{EXPECTED_NODES_DEFAULT, PARTITIONS_DEFAULT};
 
 /// Decide, as one of 1, 3 or 5 viewleaders, which storage nodes hold which data.
 #[derive(Debug, Parser)]
@@ -55,9 +55,9 @@ struct Flags {
     #[arg(long, value_name = "true|false", default_value_t = true, num_args = 0..=1, default_missing_value = "true")]
     #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
     hash_tags: bool,
-    /// Replicas per partition in a new cluster
-    #[arg(long, default_value_t = REPLICATION_DEFAULT)]
-    replication: u8,
+    /// Replicas per partition in a new cluster. Later, `dhtctl cluster set` changes it [default: 3]
+    #[arg(long)]
+    replication: Option<u8>,
     /// Storage nodes that must register before a new cluster places its partitions
     #[arg(long, default_value_t = EXPECTED_NODES_DEFAULT)]
     expect_nodes: u32,

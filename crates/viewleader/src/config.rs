@@ -61,8 +61,8 @@ pub struct ClusterSettings {
     pub partitions: PartitionCount,
     /// Whether only the part of a key inside `{…}` decides where it is stored. That never changes either.
     pub hash_tags: bool,
-    /// Replicas per partition.
-    pub replication: u8,
+    /// Replicas per partition, if the operator has given a number. It is an alarm if an existing cluster has fewer.
+    pub replication: Option<u8>,
     /// Storage nodes that must register before the first partition map.
     pub expect_nodes: u32,
 }
@@ -122,7 +122,7 @@ impl Config {
                 self.peers.join(",")
             ));
         }
-        if self.cluster.replication == 0 || self.cluster.replication > REPLICATION_MAX {
+        if self.cluster.replication.is_some_and(|replicas| replicas == 0 || replicas > REPLICATION_MAX) {
             return wrong(format!("--replication must be 1 to {REPLICATION_MAX}"));
         }
         if self.cluster.expect_nodes == 0 || self.cluster.expect_nodes as usize > NODES_MAX {

@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::Connected;
 use types::ClusterId;
-use types::limits::MESSAGE_BYTES_MAX;
+use types::limits::{MESSAGE_BYTES_MAX, REPLICATION_DEFAULT};
 use viewcore::{Bootstrap, ClusterState, LeaderSettings};
 use wire::connection::{PATIENT_KEEP_ALIVE_TIMEOUT, STREAMS_MAX};
 use wire::v1::console_server::ConsoleServer;
@@ -185,7 +185,7 @@ async fn run_member(
         group.clone(),
         leader.clone(),
         http_addresses,
-        (started_by, config.zone.clone()),
+        (started_by, config.zone.clone(), config.cluster.replication),
         environment,
         tasks,
     );
@@ -290,7 +290,7 @@ fn leader_settings(config: &Config, authority: Option<&Authority>) -> Result<Lea
         bootstrap: Bootstrap {
             cluster,
             partition_count: if hash_tags { partitions.with_hash_tags() } else { partitions },
-            replication: config.cluster.replication,
+            replication: config.cluster.replication.unwrap_or(REPLICATION_DEFAULT),
             expected_nodes: config.cluster.expect_nodes,
         },
     })

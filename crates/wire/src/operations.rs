@@ -87,6 +87,7 @@ impl From<Outlook> for v1::Outlook {
         v1::Outlook {
             group_size: outlook.group_size.map(|size| size.to_string()).unwrap_or_default(),
             zones_suffice: outlook.zones_suffice,
+            hosts_suffice: outlook.hosts_suffice,
             now: spread(outlook.now),
             then: spread(outlook.then),
             unfinished: outlook.unfinished,
@@ -104,6 +105,7 @@ impl From<v1::Outlook> for Outlook {
             (spread.nodes, spread.exposed_partitions) = (nodes, exposed_partitions);
         }
         (outlook.group_size, outlook.zones_suffice) = (reply.group_size.parse().ok(), reply.zones_suffice);
+        outlook.hosts_suffice = reply.hosts_suffice;
         (outlook.unfinished, outlook.concessions) = (reply.unfinished, reply.concessions);
         outlook
     }

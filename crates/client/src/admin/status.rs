@@ -136,6 +136,8 @@ pub struct StatusDetails {
     pub dead_fronts: Vec<String>,
     /// What may fail now.
     pub may_fail: Option<MayFail>,
+    /// Whether any one host may fail now, with its storage nodes and its viewleaders.
+    pub host_may_fail: bool,
     /// The zones of the viewleaders that have one, by their IDs.
     pub member_zones: BTreeMap<u64, String>,
     /// The group of each storage node, counted from 1. Empty unless there are several groups.
@@ -167,6 +169,7 @@ impl StatusDetails {
             awaits_reports: reply.awaits_reports,
             dead_fronts: reply.dead_fronts.clone(),
             may_fail: MayFail::ALL.into_iter().find(|may_fail| may_fail.name() == reply.may_fail),
+            host_may_fail: reply.host_may_fail,
             member_zones: reply
                 .members
                 .iter()

@@ -52,7 +52,7 @@ pub struct Flags {
     #[arg(long, value_name = "true|false", default_value_t = true, num_args = 0..=1, default_missing_value = "true")]
     #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
     pub detours: bool,
-    /// The node's zone: replicas of a partition are placed in different zones where possible.
+    /// The node's zone: replicas of a partition are placed in different zones where possible. Without zones, on different hosts.
     #[arg(long, default_value = "")]
     pub zone: String,
     /// Share of the partitions relative to other nodes.

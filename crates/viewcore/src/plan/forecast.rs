@@ -4,6 +4,7 @@ use super::layout::{self, Concession, Groups, Life, Problem, Site, Step};
 use super::space::Space;
 use crate::cluster_state::ClusterState;
 use crate::heartbeats::Heartbeats;
+use crate::hosts;
 use crate::zones::{self, Zones};
 use std::collections::BTreeSet;
 use types::placement::Spread;
@@ -36,6 +37,8 @@ pub struct Forecast {
     /// P64 (zones): whether the nodes are in enough zones for any one zone to fail. Nodes that leave, are gone or have no zone
     /// don't count.
     pub zones_suffice: bool,
+    /// P91 (hosts): whether the nodes have no zones, and are on enough hosts for any one host to fail.
+    pub hosts_suffice: bool,
     /// How the replicas are spread now, and after all moves.
     pub now: Spread,
     pub then: Spread,
@@ -52,11 +55,13 @@ impl Forecast {
         let now = spread(&problem.sites, &Vec::from_iter(present));
         let all = layout::all_rounds(&mut problem, &mut groups);
         let moves = all.steps.iter().map(|step| PlannedMove::of(&problem, step)).collect();
-        let zones_suffice = Zones::of(state).known_suffice(state, |node| !gone.contains(&node));
+        let suffice = |zones: Zones| zones.known_suffice(state, |node| !gone.contains(&node));
+        let has_zones = state.nodes().any(|info| !info.zone.is_empty());
         Forecast {
             moves,
             concessions: all.concessions,
-            zones_suffice,
+            zones_suffice: has_zones && suffice(Zones::of(state)),
+            hosts_suffice: !has_zones && suffice(Zones::of_hosts(state)),
             now,
             then: spread(&problem.sites, &problem.members),
         }
@@ -103,6 +108,7 @@ pub(super) fn problem(state: &ClusterState, heartbeats: &Heartbeats, gone: &BTre
         bytes,
         replicas: replication.into(),
         group_size: state.group_size().nodes(replication.into()).map(|nodes| nodes as usize),
+        zones_are_hosts: hosts::are_zones(state),
     }
 }
 

@@ -14,6 +14,7 @@ use crate::command::{Cause, Change, Step};
 use crate::heartbeats::Heartbeats;
 use crate::view_change::same_members;
 use crate::zones::{self, Zones};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use types::{Configuration, Duty, NodeId, PartitionId, View};
@@ -37,9 +38,9 @@ pub fn next_steps(
 ) -> Option<Change> {
     let view = state.view().filter(|view| view.has_map())?;
     let chooser = PrimaryChooser::new(state, index);
-    let moving = index.moving(state);
+    let (moving, zones) = (index.moving(state), OnceCell::new());
     let mut planner =
-        Planner { state, heartbeats, view, gone, avoid, moving: &moving, chooser, steps: BTreeMap::new() };
+        Planner { state, heartbeats, view, gone, avoid, moving: &moving, chooser, zones, steps: BTreeMap::new() };
     for partition in &moving {
         if planner.steps.len() < STEPS_MAX
             && let Some(configuration) = view.configuration(*partition)
@@ -71,6 +72,7 @@ struct Planner<'a> {
     /// Partitions whose members are changing.
     moving: &'a BTreeSet<PartitionId>,
     chooser: PrimaryChooser<'a>,
+    zones: OnceCell<Zones>,
     steps: BTreeMap<PartitionId, Step>,
 }
 
@@ -110,7 +112,8 @@ impl Planner<'_> {
     /// P64 (zones): whether the move would put too many replicas into one zone. A move that was right when it began may have become
     /// wrong, for example because a zone has returned.
     fn would_expose(&self, partition: PartitionId, configuration: &Configuration, underway: &MoveUnderway) -> bool {
-        let zone = |node: NodeId| self.view.nodes.get(&node).map(|info| &info.zone);
+        let zones = self.zones.get_or_init(|| Zones::of(self.state));
+        let zone = |node: NodeId| zones.number(node);
         let replication = usize::from(self.view.replication);
         let crosses = |leaves: NodeId| !self.gone.contains(&leaves) && zone(leaves) != zone(underway.joins);
         let crowds = || {
@@ -118,9 +121,7 @@ impl Planner<'_> {
             members.iter().filter(|node| zone(**node) == zone(underway.joins)).count() > zones::spare(replication)
         };
         let staying = self.state.nodes().filter(|info| !info.duty.leaves() && !self.gone.contains(&info.id));
-        underway.leaves.is_some_and(crosses)
-            && crowds()
-            && Zones::of(self.state).suffice(staying.map(|info| info.id), replication)
+        underway.leaves.is_some_and(crosses) && crowds() && zones.suffice(staying.map(|info| info.id), replication)
     }
 
     /// Whether the node's disk is nearly full, so that it must not be filled.

@@ -15,6 +15,8 @@ pub struct Claims {
     pub spare_viewleaders: usize,
     /// Any one zone may fail without harm.
     pub has_spare_zone: bool,
+    /// Any one host may fail without harm.
+    pub has_spare_host: bool,
     /// Replicas of dead nodes are still being rebuilt.
     pub is_rebuilding: bool,
 }
@@ -26,6 +28,7 @@ impl Claims {
             spare_nodes: self.spare_nodes.max(other.spare_nodes),
             spare_viewleaders: self.spare_viewleaders.max(other.spare_viewleaders),
             has_spare_zone: self.has_spare_zone || other.has_spare_zone,
+            has_spare_host: self.has_spare_host || other.has_spare_host,
             is_rebuilding: self.is_rebuilding || other.is_rebuilding,
         }
     }

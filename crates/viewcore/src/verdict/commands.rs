@@ -1,13 +1,13 @@
 //! Commands for operators. They fit the way in which the servers were started, and can be pasted into a shell.
 
 use super::facts::{Facts, Node, Viewleader};
+use crate::hosts;
 use std::borrow::Cow;
-use std::net::IpAddr;
 use types::StartedBy;
 
 /// ` on 10.0.3.2`, or nothing if the whole cluster runs on one machine.
 pub(super) fn host(facts: &Facts, address: &str) -> String {
-    if runs_here(facts) { String::new() } else { format!(" on {}", host_of(address)) }
+    if runs_here(facts) { String::new() } else { format!(" on {}", hosts::of(address)) }
 }
 
 /// Starts a storage node again. `None` if only the operator knows how.
@@ -88,16 +88,7 @@ fn uses_systemd(facts: &Facts) -> bool {
 
 /// Whether the whole cluster runs on one machine.
 fn runs_here(facts: &Facts) -> bool {
-    let is_here = |address: &str| match host_of(address) {
-        "localhost" => true,
-        host => host.parse().is_ok_and(|host: IpAddr| host.is_loopback()),
-    };
-    facts.viewleaders.iter().all(|viewleader| is_here(&viewleader.address))
-}
-
-fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
+    facts.viewleaders.iter().all(|viewleader| hosts::is_local(&hosts::of(&viewleader.address)))
 }
 
 /// Quotes the text as one word for a shell. Addresses, zones and directories come from other machines, and must not become commands.

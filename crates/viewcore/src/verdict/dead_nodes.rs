@@ -117,15 +117,18 @@ fn arguments<'a>(nodes: impl Iterator<Item = &'a Node>) -> String {
 
 /// P64 (zones): whether the living, active nodes are in enough zones. It is also true if the zones don't suffice even with the dead nodes.
 fn zones_suffice_without_dead(facts: &Facts) -> bool {
-    let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
-    for node in facts.nodes.iter().filter(|node| node.alive && node.duty == Duty::Active && !node.zone.is_empty()) {
-        *sizes.entry(&node.zone).or_default() += 1;
+    let mut sizes: BTreeMap<String, usize> = BTreeMap::new();
+    let active = facts.nodes.iter().filter(|node| node.alive && node.duty == Duty::Active);
+    for zone in active.map(|node| facts.zone_of(node)).filter(|zone| !zone.is_empty()) {
+        *sizes.entry(zone).or_default() += 1;
     }
     !facts.zones.suffice || zones::suffice(&Vec::from_iter(sizes.into_values()), facts.replication as usize)
 }
 
 /// The beginning of the sentence, if the dead nodes are exactly one zone of several nodes.
 fn zone_is_down(facts: &Facts, first: &Node) -> String {
-    let is_zone = facts.nodes.iter().all(|node| node.alive != (node.zone == first.zone)) && facts.dead().count() > 1;
-    if is_zone && !first.zone.is_empty() { format!("Zone {} is down: ", first.zone) } else { String::new() }
+    let (zone, unit) = (facts.zone_of(first), if facts.zones.are_hosts { "Host" } else { "Zone" });
+    let is_zone =
+        facts.nodes.iter().all(|node| node.alive != (facts.zone_of(node) == zone)) && facts.dead().count() > 1;
+    if is_zone && !zone.is_empty() { format!("{unit} {zone} is down: ") } else { String::new() }
 }

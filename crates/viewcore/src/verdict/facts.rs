@@ -1,6 +1,6 @@
 //! What a verdict is based on.
 
-use crate::Sickness;
+use crate::{Sickness, hosts, zones};
 use types::health::{Severity, Trouble};
 use types::placement::MayFail;
 use types::{Duty, NodeId, StartedBy};
@@ -44,6 +44,8 @@ pub struct Facts {
 /// P64 (zones).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ZoneSafety {
+    /// P91 (hosts): no node has a zone, and each host counts as one.
+    pub are_hosts: bool,
     /// Whether the nodes that have a zone, dead ones included, are in enough zones for any one to fail.
     pub suffice: bool,
     /// The nodes that have no zone although others have one. They may be in any zone.
@@ -53,8 +55,24 @@ pub struct ZoneSafety {
     /// How many of the exposed partitions have too few replicas, and how many have too many.
     pub short: usize,
     pub surplus: usize,
-    /// What may fail now, as far as the storage nodes go.
+    /// P91 (hosts): how many of them stay exposed, because the other hosts lack room.
+    pub without_room: usize,
+    /// What may fail now, as far as the storage nodes go. A host never counts as a zone here.
     pub may_fail: MayFail,
+    /// Whether any one host may fail now, as far as the storage nodes go.
+    pub survives_any_host: bool,
+}
+
+impl ZoneSafety {
+    /// Whether partitions are exposed although they need not be.
+    pub(super) fn is_alarming(&self) -> bool {
+        self.suffice && self.exposed > self.without_room
+    }
+
+    /// `zone` or `host`.
+    pub(super) fn unit(&self) -> &'static str {
+        zones::unit(self.are_hosts)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -161,6 +179,11 @@ pub struct Partitions {
 }
 
 impl Facts {
+    /// The name of the node's zone, or of its host if hosts count as zones.
+    pub(super) fn zone_of(&self, node: &Node) -> String {
+        if self.zones.are_hosts { hosts::of(&node.address) } else { node.zone.clone() }
+    }
+
     /// The dead nodes, without the sick nodes that only count as dead.
     pub(super) fn dead(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| !node.alive && !node.sickness.as_ref().is_some_and(Sickness::puts_out))

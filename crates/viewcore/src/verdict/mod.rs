@@ -7,6 +7,7 @@ mod claims;
 mod commands;
 mod dead_nodes;
 mod facts;
+mod host_safety;
 mod sentence;
 mod service;
 mod sick_servers;
@@ -17,19 +18,21 @@ mod zone_safety;
 
 pub use claims::Claims;
 pub use facts::{Facts, Node, Partitions, Restore, Viewleader, ZoneSafety};
+pub use host_safety::host_may_fail;
 pub use sentence::{Level, Verdict};
 pub use survey::Survey;
 pub use zone_safety::may_fail;
 
+use crate::cluster_state::ClusterState;
 use crate::words::{duration, number, partitions};
 use claims::{Text, next_viewleader_failure, served, what_users_notice};
 use commands::{another_node, another_node_beside, elsewhere, elsewhere_beside, host, restart_viewleader};
 use sentence::{named, said};
 use service::{majority_lost, no_confirmation, no_primary, nodes_silent};
 use sick_servers::{node_behind, node_sick, sick_majority, viewleader_sick};
-use types::Duty;
 use types::health::{Severity, Trouble};
 use types::placement::MayFail;
+use types::{Duty, ProtocolLevel};
 
 type Case = fn(&Facts) -> Option<Verdict>;
 
@@ -83,7 +86,8 @@ pub fn alarms(facts: &Facts) -> Vec<Trouble> {
     });
     let viewleaders = missing.chain(viewleaders_behind::alarms(facts));
     let warnings = viewleaders.chain(facts.stuck_moves.iter().cloned()).map(|line| Severity::Warning.because(line));
-    warnings.chain(zone_safety::troubles(facts)).chain(facts.concessions.iter().cloned()).collect()
+    let placement = zone_safety::troubles(facts).chain(host_safety::notice(facts));
+    warnings.chain(placement).chain(facts.concessions.iter().cloned()).collect()
 }
 
 /// P30 (agreed time): the alarm for a server whose clock differs from those of the others.
@@ -94,6 +98,18 @@ pub fn odd_clock(server: &str, address: &str, ahead_ms: i64) -> String {
     format!(
         "the clock of {server} ({address}) is {by} {way} the other servers: synchronise it, for example with chrony"
     )
+}
+
+/// The alarm for a viewleader that was started with a higher `--replication` than the cluster has. That setting only applies to a new
+/// cluster. `None` if a command has set the replication, because then the operator knows it.
+pub fn ignored_replication(state: &ClusterState, given: u8) -> Option<Trouble> {
+    let actual = state.view().map(|view| view.replication).filter(|it| *it < given && !state.is_replication_chosen)?;
+    // Below this level, the cluster can't remember a command, and an alarm that no command ends would hold up the upgrade.
+    let severity = if state.level() >= ProtocolLevel::V0_8 { Severity::Warning } else { Severity::Notice };
+    Some(severity.because(format!(
+        "it was started with --replication {given}, but the cluster's replication is {actual}; raise that with `dhtctl cluster set \
+         replication {given}`, or keep it with `dhtctl cluster set replication {actual}`"
+    )))
 }
 
 fn no_viewleader_majority(facts: &Facts) -> Option<Verdict> {
@@ -280,6 +296,7 @@ fn spare_servers(facts: &Facts) -> Text {
         spare_nodes: facts.tolerates as usize,
         spare_viewleaders: facts.viewleaders.len().saturating_sub(1) / 2,
         has_spare_zone: may_fail(facts) == MayFail::Zone,
+        has_spare_host: facts.zones.are_hosts && host_may_fail(facts),
         ..Claims::default()
     };
     let any = |count: usize, what: &str| match count {
@@ -291,6 +308,7 @@ fn spare_servers(facts: &Facts) -> Text {
     let spare = spare.into_iter().flatten().collect::<Vec<_>>().join(" and ");
     claims.in_words(match spare.strip_prefix('a') {
         Some(_) if claims.has_spare_zone => format!("Any one zone may fail without harm. So may {spare}."),
+        Some(_) if claims.has_spare_host => format!("Any one host may fail without harm. So may {spare}."),
         Some(rest) => format!("A{rest} may fail without harm."),
         None => "But no server may fail: there is no spare one.".to_owned(),
     })

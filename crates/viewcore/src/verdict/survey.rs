@@ -82,7 +82,7 @@ impl Survey {
                 without_room: without_room(state, &low_space),
                 ..facts.partitions
             },
-            zones: zone_safety(state, heartbeats, &facts.nodes),
+            zones: zone_safety(state, heartbeats, &facts.nodes, concessions),
             concessions: concessions.iter().map(|concession| concessions::trouble(state, concession)).collect(),
             tolerates: leader.tolerates(now_ms, state),
             replace_after_ms: leader.replace_after_ms(state),
@@ -136,7 +136,12 @@ impl Survey {
 }
 
 /// P64 (zones): finds what may fail now, and counts the partitions that depend on one zone.
-fn zone_safety(state: &ClusterState, heartbeats: &Heartbeats, nodes: &[Node]) -> ZoneSafety {
+fn zone_safety(
+    state: &ClusterState,
+    heartbeats: &Heartbeats,
+    nodes: &[Node],
+    concessions: &[Concession],
+) -> ZoneSafety {
     let zones = Zones::of(state);
     let works = |node: &&Node| node.has_reported && !node.is_silent && node.sickness.is_none() && !node.low_space;
     let working = BTreeSet::from_iter(nodes.iter().filter(works).map(|node| node.id));
@@ -148,8 +153,21 @@ fn zone_safety(state: &ClusterState, heartbeats: &Heartbeats, nodes: &[Node]) ->
     };
     let (suffice, may_fail) = (zones.suffice_for(state), zones.may_fail(state, confirms));
     let unknown = zones::unknown(state);
-    let may_fail = if unknown.is_empty() { may_fail } else { may_fail.min(MayFail::Node) };
-    let mut safety = ZoneSafety { suffice, unknown, may_fail, ..ZoneSafety::default() };
+    let by_hosts = if zones.are_hosts { may_fail } else { Zones::of_hosts(state).may_fail(state, confirms) };
+    let may_fail = if unknown.is_empty() && !zones.are_hosts { may_fail } else { may_fail.min(MayFail::Node) };
+    let without_room = concessions.iter().find_map(|concession| match concession {
+        Concession::Crowded { partitions, .. } => Some(*partitions),
+        _ => None,
+    });
+    let mut safety = ZoneSafety {
+        are_hosts: zones.are_hosts,
+        suffice,
+        unknown,
+        without_room: without_room.unwrap_or(0),
+        may_fail,
+        survives_any_host: by_hosts == MayFail::Zone,
+        ..ZoneSafety::default()
+    };
     let replication = state.view().map_or(0, |view| usize::from(view.replication));
     for (_, configuration) in state.configurations() {
         if let Some(members) = [&configuration.replicas, &configuration.prior].into_iter().find(|it| zones.expose(it)) {

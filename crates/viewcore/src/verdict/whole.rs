@@ -56,7 +56,7 @@ pub(super) fn is_all_right(facts: &Facts) -> bool {
         unsettled,
     ];
     // P64 (zones).
-    let is_spread = !zones.suffice || zones.exposed == 0;
+    let is_spread = !zones.is_alarming();
     let data_is_whole = *has_map && lacking == [0; 8] && is_spread && restore.is_none() && stuck_moves.is_empty();
     group_works && nodes_work && data_is_whole && troubles.iter().all(|trouble| trouble.severity == Severity::Notice)
 }

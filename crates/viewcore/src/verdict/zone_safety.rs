@@ -1,4 +1,6 @@
 //! P64 (zones): finds what may fail, and explains why no zone may fail although the nodes are in enough zones.
+//!
+//! P91 (hosts): where hosts count as zones, the same sentences are about hosts.
 
 use super::claims::what_users_notice;
 use super::facts::{Facts, Node};
@@ -33,13 +35,7 @@ fn needed_zone(facts: &Facts) -> Option<&str> {
 /// A warning for partitions that would stop if one zone failed, a notice about nodes without a zone, and a notice if only the
 /// viewleaders may not survive the loss of a zone.
 pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
-    let exposed = Some(facts.zones.exposed).filter(|exposed| facts.zones.suffice && *exposed > 0).map(|exposed| {
-        Severity::Warning.because(format!(
-            "{} would stop if one zone failed: {}",
-            partitions(exposed),
-            cause(facts).words(facts)
-        ))
-    });
+    let exposed = facts.zones.is_alarming().then(|| Severity::Warning.because(exposure(facts, &cause(facts))));
     let are_all_there = facts.zones.may_fail == MayFail::Zone
         && facts.viewleaders.iter().all(|viewleader| viewleader.is_reachable && !viewleader.is_behind);
     let limit = needed_zone(facts).filter(|_| are_all_there).map(|zone| {
@@ -54,35 +50,36 @@ pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
     exposed.into_iter().chain(unknown_zones(&facts.zones.unknown)).chain(limit)
 }
 
+fn exposure(facts: &Facts, cause: &Cause) -> String {
+    let (exposed, unit) = (partitions(facts.zones.exposed), facts.zones.unit());
+    format!("{exposed} would stop if one {unit} failed: {}", cause.words(facts))
+}
+
 pub(super) fn zone_exposed(facts: &Facts) -> Option<Verdict> {
-    let exposed = Some(facts.zones.exposed).filter(|exposed| facts.zones.suffice && *exposed > 0)?;
-    let cause = cause(facts);
-    let meaning = what_users_notice(facts).and(format!(
-        "But {} would stop if one zone failed: {}.",
-        partitions(exposed),
-        cause.words(facts)
-    ));
-    let verdict = said(Level::Care, "No zone may fail yet.", meaning);
-    Some(match cause {
+    let (cause, unit) = (facts.zones.is_alarming().then(|| cause(facts))?, facts.zones.unit());
+    let meaning = what_users_notice(facts).and(format!("But {}.", exposure(facts, &cause)));
+    let verdict = said(Level::Care, format!("No {unit} may fail yet."), meaning);
+    Some(match &cause {
         Cause::Closed(zone) => match in_zone(facts, zone).find(|node| node.alive && node.duty == Duty::Cordoned) {
             Some(node) => verdict.advise("Let it take replicas:", format!("dhtctl node uncordon {}", node.id)),
-            None => {
-                verdict.advise(format!("Free some space there, or add a storage node to zone {}.", zone_name(zone)), "")
-            }
+            None => verdict
+                .advise(format!("Free some space there, or add a storage node to {unit} {}.", zone_name(zone)), ""),
         },
         Cause::Cordoned => {
             let nodes = Vec::from_iter(cordoned(facts).map(|node| node.id.to_string()));
             verdict.advise("Let their replicas move:", format!("dhtctl node uncordon {}", nodes.join(" ")))
         }
-        _ => verdict
-            .advise("Stop no zone until the replicas have moved. To watch that:", "dhtctl rebalance status --watch"),
+        _ => verdict.advise(
+            format!("Stop no {unit} until the replicas have moved. To watch that:"),
+            "dhtctl rebalance status --watch",
+        ),
     })
 }
 
 /// Why some partitions would stop if one zone failed.
-enum Cause<'a> {
+enum Cause {
     /// This zone takes no replicas, and the others are too few.
-    Closed(&'a str),
+    Closed(String),
     /// Cordoned nodes keep their replicas, even in a crowded zone.
     Cordoned,
     Short,
@@ -91,21 +88,22 @@ enum Cause<'a> {
 }
 
 fn in_zone<'a>(facts: &'a Facts, zone: &'a str) -> impl Iterator<Item = &'a Node> {
-    facts.nodes.iter().filter(move |node| node.zone == zone && !node.duty.leaves())
+    facts.nodes.iter().filter(move |node| facts.zone_of(node) == zone && !node.duty.leaves())
 }
 
 fn cordoned(facts: &Facts) -> impl Iterator<Item = &Node> {
     facts.nodes.iter().filter(|node| node.duty == Duty::Cordoned && node.replicas > 0)
 }
 
-fn cause(facts: &Facts) -> Cause<'_> {
-    let mut open: BTreeMap<&str, usize> = BTreeMap::new();
+fn cause(facts: &Facts) -> Cause {
+    let mut open: BTreeMap<String, usize> = BTreeMap::new();
     for node in facts.nodes.iter().filter(|node| !node.duty.leaves()) {
         let is_full = node.low_space || node.is_too_small && node.arriving == 0;
-        *open.entry(&node.zone).or_default() += usize::from(node.alive && node.duty == Duty::Active && !is_full);
+        *open.entry(facts.zone_of(node)).or_default() +=
+            usize::from(node.alive && node.duty == Duty::Active && !is_full);
     }
     let suffice = zones::suffice(&Vec::from_iter(open.values().copied()), facts.replication as usize);
-    let lacks_nodes = |(zone, open): &(&str, usize)| !suffice && *open < in_zone(facts, zone).count();
+    let lacks_nodes = |(zone, open): &(String, usize)| !suffice && *open < in_zone(facts, zone).count();
     match open.into_iter().filter(lacks_nodes).min_by_key(|(_, open)| *open) {
         Some((zone, _)) => Cause::Closed(zone),
         None if facts.zones.surplus > 0 => Cause::Surplus,
@@ -117,20 +115,25 @@ fn cause(facts: &Facts) -> Cause<'_> {
     }
 }
 
-impl Cause<'_> {
+impl Cause {
     fn words(&self, facts: &Facts) -> String {
-        match *self {
+        let (unit, within) = (facts.zones.unit(), if facts.zones.are_hosts { "on" } else { "in" });
+        match self {
             Cause::Closed(zone) => match named(in_zone(facts, zone).filter(|node| !node.alive)) {
                 (names, _) if names.is_empty() => {
-                    format!("the nodes of zone {} are cordoned or lack room", zone_name(zone))
+                    format!("the nodes of {unit} {} are cordoned or lack room", zone_name(zone))
                 }
                 (names, are) => {
-                    format!("replicas that belong in zone {} are elsewhere while {names} {are} dead", zone_name(zone))
+                    format!(
+                        "replicas that belong {within} {unit} {} are elsewhere while {names} {are} dead",
+                        zone_name(zone)
+                    )
                 }
             },
             Cause::Cordoned => "cordoned nodes keep their replicas".to_owned(),
             Cause::Short => "replicas are being added, after damage or for a higher replication".to_owned(),
             Cause::Surplus => "the replication is being lowered".to_owned(),
+            Cause::Moving if facts.zones.are_hosts => "their replicas are moving to separate hosts".to_owned(),
             Cause::Moving => "their replicas are moving into separate zones".to_owned(),
         }
     }

@@ -1,6 +1,7 @@
 //! The planner of a whole cluster: zones, disks, groups and shares, through random histories.
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Duty, NodeId};
 use viewcore::plan::layout::{Concession, Groups, Life, Obstacle, Problem, Site, Step, next_round, place_all};
@@ -38,8 +39,8 @@ impl Cluster {
     ) -> Cluster {
         let sites = nodes.into_iter().enumerate().map(|(place, (zone, weight))| site(place, zone, weight)).collect();
         let (members, bytes) = (vec![Vec::new(); partitions], vec![BYTES; partitions]);
-        let mut problem =
-            Problem { sites, members, bytes, replicas, group_size: has_groups.then_some(2 * replicas.max(3)) };
+        let group_size = has_groups.then_some(2 * replicas.max(3));
+        let mut problem = Problem { sites, members, bytes, replicas, group_size, zones_are_hosts: false };
         let mut groups = Groups::default();
         problem.members = place_all(&problem, &mut groups);
         Cluster { problem, groups, copies: 0 }
@@ -48,6 +49,31 @@ impl Cluster {
     /// Equal nodes, dealt to the zones in turn.
     fn even(nodes: usize, zones: usize, has_groups: bool) -> Cluster {
         Cluster::new((0..nodes).map(|place| (place % zones, 100)), 256, 3, has_groups)
+    }
+
+    /// Equal nodes on these hosts, just after an upgrade: the replicas were placed without regard to hosts.
+    fn on_hosts(hosts: &[usize]) -> Cluster {
+        let mut cluster = Cluster::even(hosts.len(), 1, true);
+        cluster.problem.sites.iter_mut().zip(hosts).for_each(|(site, host)| site.zone = *host);
+        cluster.problem.zones_are_hosts = true;
+        cluster
+    }
+
+    /// P91 (hosts). Groups may be larger only if the hosts are too unequal for each small group to have enough of them.
+    fn check_hosts(&mut self) {
+        self.settle();
+        let (replicas, sizes, case) = (self.problem.replicas, self.zone_sizes(), self.describe());
+        if !self.zones_suffice() {
+            return;
+        }
+        assert!((0..256).all(|partition| self.survives_any_zone(partition)), "{case}");
+        let groups = sizes.values().sum::<usize>().div_ceil(4 * replicas - 1);
+        let can_be_small = sizes.values().map(|size| groups.min(*size)).sum::<usize>() >= groups * replicas;
+        assert!(self.peers_max() <= 4 * replicas - 2 || !can_be_small, "{case}");
+        let is_idle = |(site, load): (&Site, usize)| site.stays() && load == 0;
+        assert!(!self.problem.sites.iter().zip(self.loads()).any(is_idle), "{case}");
+        self.change_leader();
+        assert!(!self.advance(1), "a new leader moves replicas: {case}");
     }
 
     fn join(&mut self, zone: usize, weight: u32, room_bytes: Option<u64>) {
@@ -619,5 +645,75 @@ fn free_space_alone_starts_no_move() {
                 cluster.describe()
             );
         }
+    }
+}
+
+/// P91 (hosts). Guards against groups that grow, and against shares that get uneven, when hosts begin to count.
+#[test]
+fn thirty_nodes_on_equal_hosts_keep_their_groups_and_shares() {
+    for per_host in [2, 3, 5, 6, 10] {
+        for hosts in
+            [(0..30).map(|node| node / per_host).collect(), (0..30).map(|node| node % (30 / per_host)).collect()]
+        {
+            let hosts: Vec<usize> = hosts;
+            let mut cluster = Cluster::on_hosts(&hosts);
+            cluster.check_hosts();
+            assert!(
+                cluster.peers_max() <= 10 && cluster.loads().iter().all(|load| *load <= 31),
+                "{}",
+                cluster.describe()
+            );
+            assert!(cluster.copies <= 768, "{} copies on {hosts:?}", cluster.copies);
+        }
+    }
+}
+
+/// P91 (hosts). Guards against an upgrade that fills the disk of a small host, and against silence about it.
+#[test]
+fn a_small_host_gets_only_what_fits() {
+    let mut cluster = Cluster::on_hosts(&[0, 0, 1, 1, 2]);
+    cluster.limit_disks(60);
+    let concessions = cluster.settle();
+    let exposed = (0..256).filter(|partition| !cluster.survives_any_zone(*partition)).count();
+    assert!(exposed > 0 && cluster.fullest() <= 0.8, "{}", cluster.describe());
+    assert!(concessions.contains(&Concession::Crowded { partitions: exposed, bytes: exposed as u64 * BYTES * 5 / 4 }));
+}
+
+/// P91 (hosts), P82 (relief). Guards against a new machine that takes replicas which it has to pass on.
+#[test]
+fn a_host_with_another_address_succeeds_a_dead_one() {
+    let mut cluster = Cluster::on_hosts(&Vec::from_iter((0..12).map(|node| node / 2)));
+    cluster.settle();
+    let had = cluster.loads()[2] + cluster.loads()[3];
+    cluster.copies = 0;
+    cluster.lose([2, 3], Life::Away);
+    (0..2).for_each(|_| cluster.join(6, 100, None));
+    cluster.settle();
+    assert_eq!(cluster.copies, 0);
+    cluster.problem.sites[2..4].iter_mut().for_each(|site| site.duty = Duty::Removed);
+    cluster.settle();
+    assert!(cluster.copies <= had + had / 10, "{} copies for {had}: {}", cluster.copies, cluster.describe());
+}
+
+/// P91 (hosts). Guards against a group that lies on one host, and so is left without partitions.
+#[test]
+fn a_group_on_one_host_is_formed_anew() {
+    Cluster::on_hosts(&[0, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 4, 4]).check_hosts();
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), max_shrink_time: 3_000, ..ProptestConfig::default() })]
+
+    /// P91 (hosts).
+    #[test]
+    fn any_history_keeps_the_hosts_apart_in_small_groups(
+        sizes in proptest::collection::vec(prop_oneof![4 => 1..=4usize, 1 => 5..=10usize], 3..14),
+        events in proptest::collection::vec(event(false), 0..8),
+    ) {
+        let hosts = Vec::from_iter(sizes.iter().enumerate().flat_map(|(host, size)| vec![host; *size]));
+        let mut cluster = Cluster::on_hosts(&hosts);
+        cluster.check_hosts();
+        live_through(&mut cluster, sizes.len() + 2, events.into_iter().filter(|it| !matches!(it, Event::Replicas(_))).collect());
+        cluster.check_hosts();
     }
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, unreachable_pub, reason = "a test fails by panicking")]
 
 mod history;
+mod hosts;
 mod layout;
 mod leader_scripts;
 mod lease_ages;

@@ -142,3 +142,22 @@ fn no_node_of_an_earlier_level_is_in_a_view_of_a_later_one() {
         group.state.apply(&command).unwrap();
     }
 }
+
+/// Guards against a `--replication` that is silently ignored, an alarm that no command ends, and state that 0.7 doesn't keep.
+#[test]
+fn a_higher_replication_in_the_settings_is_an_alarm_until_a_command_decides() {
+    use types::health::Severity;
+    let mut state = crate::support::cluster(3);
+    let severity =
+        |state: &ClusterState, given| viewcore::verdict::ignored_replication(state, given).map(|it| it.severity);
+    let set = |replication| {
+        Command::Operate(types::Operation::Configure(types::Configure { replication, ..Default::default() }))
+    };
+    state.apply(&set(Some(2))).unwrap();
+    assert_eq!(severity(&state, 3), Some(Severity::Notice));
+    state.apply(&Command::RaiseLevel { planned_on: state.epoch(), level: ProtocolLevel::V0_8 }).unwrap();
+    state.apply(&set(None)).unwrap();
+    assert_eq!([1, 2, 3].map(|given| severity(&state, given)), [None, None, Some(Severity::Warning)]);
+    state.apply(&set(Some(2))).unwrap();
+    assert_eq!(severity(&state, 3), None);
+}

@@ -34,6 +34,8 @@ pub(crate) struct Introductions {
     http_addresses: Arc<[String]>,
     started_by: StartedBy,
     zone: String,
+    /// As given with `--replication`.
+    replication: Option<u8>,
     environment: Environment,
     tasks: TaskKeeper,
     known: Arc<watch::Sender<BTreeMap<MemberId, KnownMember>>>,
@@ -45,13 +47,24 @@ impl Introductions {
         group: Group,
         leader: watch::Receiver<Option<LeaderHandle>>,
         http_addresses: Vec<String>,
-        (started_by, zone): (StartedBy, String),
+        (started_by, zone, replication): (StartedBy, String, Option<u8>),
         environment: Environment,
         tasks: TaskKeeper,
     ) -> Introductions {
         let channels = MemberChannels::new(group.network().clone());
         let (http_addresses, known) = (http_addresses.into(), Arc::default());
-        Introductions { group, leader, channels, http_addresses, started_by, zone, environment, tasks, known }
+        Introductions {
+            group,
+            leader,
+            channels,
+            http_addresses,
+            started_by,
+            zone,
+            replication,
+            environment,
+            tasks,
+            known,
+        }
     }
 
     pub(crate) fn channels(&self) -> &MemberChannels {

@@ -1,6 +1,7 @@
 //! What this viewleader says about itself.
 
 use super::Introductions;
+use viewcore::verdict::ignored_replication;
 use wire::health::troubles_to_wire;
 use wire::{MemberRole, v1};
 
@@ -15,6 +16,8 @@ impl Introductions {
         let itself = self.group.describe_itself();
         let credentials = &self.environment.credentials;
         let started_by = v1::StartedBy { flags: self.environment.flags.clone(), ..self.started_by.clone().into() };
+        let mut troubles = self.group.health().troubles();
+        troubles.extend(self.replication.and_then(|given| ignored_replication(&self.group.state().borrow(), given)));
         v1::Introduction {
             lacks_majority: MemberRole::from_name(&itself.role).is_leader() && self.leader.borrow().is_none(),
             name: itself.name,
@@ -26,7 +29,7 @@ impl Introductions {
             trust_generation: credentials.generation(),
             certificate_expires_s: credentials.certificate().map_or(0, |certificate| certificate.expires_s),
             time_ms: self.environment.wall_clock_ms(),
-            troubles: troubles_to_wire(self.group.health().troubles()),
+            troubles: troubles_to_wire(troubles),
             roster: bytes::Bytes::new(),
             zone: self.zone.clone(),
             knows_groups: true,

@@ -31,6 +31,8 @@ const NEW_FILE: &str = "snapshot.new";
 /// P83 (protocol level): from level 0.8 on, the content begins with this byte and the level, as four bytes in big-endian order.
 /// Content without a level begins with the version of the [`codec`].
 const LEVEL_FOLLOWS: u8 = 2;
+/// No encoded group size begins with this byte, so the formats can't be confused.
+const REPLICATION_CHOSEN: u8 = 100;
 
 /// Splits encoded content into its protocol level and the rest.
 fn split_level(data: &[u8]) -> (ProtocolLevel, &[u8]) {
@@ -73,6 +75,9 @@ pub(super) struct SnapshotContent {
     /// Encoded after the offset, if an operator has set a group size. Members of version 0.5 refuse such a snapshot.
     #[serde(skip)]
     pub(super) group_size: Option<GroupSize>,
+    /// Encoded as [`REPLICATION_CHOSEN`] between the offset and the group size, if it is true. That takes protocol level 0.8.
+    #[serde(skip)]
+    pub(super) is_replication_chosen: bool,
 }
 
 /// The format of versions before backups.
@@ -131,11 +136,15 @@ impl SnapshotContent {
             retired_tokens: coordination.retired_tokens(),
             version_offset: state.version_offset,
             group_size: state.chosen_group_size,
+            is_replication_chosen: state.is_replication_chosen,
         }
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let content = match (self.version_offset, self.group_size) {
+            (offset, group_size) if self.is_replication_chosen => {
+                codec::encode(&(self, offset, REPLICATION_CHOSEN, group_size))
+            }
             (0, None) => codec::encode(self),
             (offset, None) => codec::encode(&(self, offset)),
             (offset, Some(group_size)) => codec::encode(&(self, offset, group_size)),
@@ -159,7 +168,9 @@ impl SnapshotContent {
             retired_tokens,
             version_offset,
             group_size,
+            is_replication_chosen,
         } = self;
+        state.is_replication_chosen = is_replication_chosen;
         (state.version_offset, state.chosen_group_size) = (version_offset, group_size);
         // If the ages are missing, leases just last longer.
         let ages = lease_owners.remove(&NO_LEASE).and_then(|ages| serde_json::from_str(&ages).ok());
@@ -184,6 +195,11 @@ impl SnapshotContent {
         let with_group_size = |_: CodecError| {
             let (content, version_offset, group_size) = codec::decode(data)?;
             Ok(SnapshotContent { version_offset, group_size: Some(group_size), ..content })
+        };
+        let with_replication = |_: CodecError| {
+            let (content, version_offset, mark, group_size): (_, _, u8, _) = codec::decode(data)?;
+            let is_replication_chosen = mark == REPLICATION_CHOSEN;
+            Ok(SnapshotContent { version_offset, group_size, is_replication_chosen, ..content })
         };
         let without_backups = |_: CodecError| {
             let older: WithoutBackups = codec::decode(data)?;
@@ -215,6 +231,7 @@ impl SnapshotContent {
         let mut content: SnapshotContent = codec::decode(data)
             .or_else(with_offset)
             .or_else(with_group_size)
+            .or_else(with_replication)
             .or_else(without_backups)
             .or_else(without_security)
             .or_else(without_keys)

@@ -318,3 +318,19 @@ fn a_snapshot_keeps_the_group_size() {
         assert_eq!(is_of_earlier_format, size.is_none());
     }
 }
+
+/// Guards against an alarm about `--replication` that returns after a restart.
+#[test]
+fn a_snapshot_keeps_that_the_replication_was_chosen() {
+    use super::snapshot_store::SnapshotContent;
+    use types::placement::GroupSize;
+
+    for size in [None, Some(GroupSize::Unlimited), Some(GroupSize::Auto), Some(GroupSize::Nodes(8))] {
+        for is_chosen in [false, true] {
+            let mut state = viewcore::ClusterState::default();
+            (state.chosen_group_size, state.is_replication_chosen) = (size, is_chosen);
+            let bytes = SnapshotContent::new(&state, 3, &viewcore::Coordination::default()).encode().unwrap();
+            assert_eq!(SnapshotContent::decode(&bytes).unwrap().restore().0, state);
+        }
+    }
+}

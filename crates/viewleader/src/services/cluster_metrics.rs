@@ -62,7 +62,8 @@ impl LeadersService {
             let is_so = memory.is_some() && verdict::may_fail(&facts) == shown;
             gauge!("viewleader_may_fail", "what" => shown.name()).set(f64::from(is_so));
         }
-        gauge!("viewleader_zones_suffice").set(f64::from(facts.zones.suffice));
+        gauge!("viewleader_zones_suffice").set(f64::from(facts.zones.suffice && !facts.zones.are_hosts));
+        gauge!("viewleader_host_may_fail").set(f64::from(verdict::host_may_fail(&facts)));
         let level = memory.as_ref().map(|_| verdict(&facts).level);
         for shown in Level::ALL {
             gauge!("viewleader_verdict", "level" => shown.name()).set(f64::from(level == Some(shown)));
@@ -128,6 +129,7 @@ pub(crate) fn show_metrics() {
         "viewleader_zones_suffice",
         "1 if the storage nodes are in enough zones for any one of them to fail"
     );
+    describe_gauge!("viewleader_host_may_fail", "1 if any one host may fail now, with all its servers");
     describe_gauge!("viewleader_verdict", "1 for the level of what dhtctl status says first");
     describe_gauge!("viewleader_sick_node", "1 while this storage node is alive, but can't be relied on");
     describe_gauge!("viewleader_fronts", "etcd fronts that report to the viewleaders");

@@ -71,7 +71,7 @@ impl LeadersService {
             "cluster": state.cluster().to_string(),
             "epoch": state.epoch().0,
             "replication": facts.replication,
-            "may_fail": verdict::may_fail(&facts).words(),
+            "may_fail": verdict::may_fail(&facts).words_with_hosts(verdict::host_may_fail(&facts)),
             "hash_tags": state.view().is_some_and(|view| view.partition_count.has_hash_tags()),
             "nodes": nodes(&state, memory, &facts, now_ms),
             "alarms": alarms,

@@ -83,6 +83,7 @@ impl LeadersService {
             awaits_reports: facts.awaits_reports(),
             dead_fronts,
             may_fail: verdict::may_fail(&facts).name().to_owned(),
+            host_may_fail: verdict::host_may_fail(&facts),
             protocol_level: state.level().0,
             protocol_level_held_by: holding_back.iter().map(ToString::to_string).collect(),
         }

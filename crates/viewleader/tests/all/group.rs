@@ -451,7 +451,7 @@ async fn invalid_settings_are_refused_before_anything_is_touched() {
     wrong[1].peers.pop();
     wrong[2].peers[1] = wrong[2].peers[0].clone();
     wrong[3].peers[2] = "nowhere".into();
-    wrong[4].cluster.replication = 0;
+    wrong[4].cluster.replication = Some(0);
     wrong[5].cluster.expect_nodes = 0;
     for config in wrong {
         let error = viewleader::run(config, Box::pin(std::future::ready(()))).await.unwrap_err();

@@ -95,7 +95,7 @@ pub(super) fn apply(mut state: ClusterState, mut coordination: Coordination, com
     state.security = Security::default();
     state.users = Default::default();
     state.restore_level(types::ProtocolLevel::V0_7);
-    (state.version_offset, state.chosen_group_size) = (0, None);
+    (state.version_offset, state.chosen_group_size, state.is_replication_chosen) = (0, None, false);
     coordination.set_lease_owners(Default::default());
     coordination.set_lease_ages(Default::default());
     coordination.set_retired_tokens(FencingToken::default());

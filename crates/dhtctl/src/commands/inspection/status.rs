@@ -130,7 +130,7 @@ fn status_text(status: &ClusterStatus, details: &StatusDetails, moves: &Moves, s
         partitions_summary(status, moves),
     );
     if let Some(may_fail) = details.may_fail.filter(|_| status.has_map) {
-        text.push_str(&format!("\n  may fail now: {}", may_fail.words()));
+        text.push_str(&format!("\n  may fail now: {}", may_fail.words_with_hosts(details.host_may_fail)));
     }
     let fronts: Vec<Vec<String>> =
         fronts(details).map(|front| vec![front.address.clone(), first_names(&namespaces(front))]).collect();
@@ -227,6 +227,7 @@ fn status_json(status: &ClusterStatus, details: &StatusDetails, moves: &Moves) -
         "catching_up": numbers(&status.catching_up),
         "whole": is_whole(status, details),
         "may_fail": if has_leader(status) { details.may_fail } else { Some(MayFail::Nothing) }.map(MayFail::name),
+        "host_may_fail": details.host_may_fail,
         "moves": {
             "underway": moves.underway.len(), "planned": moves.planned.len(),
             "paused": moves.paused, "complete": moves.complete,

@@ -8,32 +8,42 @@ use types::{Duty, Epoch, NodeId, View};
 
 /// Returns the epoch from which the nodes have the duty, the moves that follow, and what they lead to.
 ///
-/// P64 (zones): if too few zones are left afterwards, it asks at a terminal unless `is_confirmed`, and otherwise warns.
+/// P64 (zones), P91 (hosts): if too few zones or hosts are left afterwards, it asks at a terminal unless `is_confirmed`, and otherwise warns.
 pub(crate) async fn give(
     admin: &Admin,
     nodes: &[NodeId],
     duty: Duty,
     is_confirmed: bool,
 ) -> Result<(Epoch, Moves, Outlook), Failure> {
-    let warning = format!(
-        "without {}, the other nodes are in too few zones: some keys will stop if one zone fails; to keep that safety, first add \
-         a node to the zone that is left empty",
-        output::node_list(nodes)
-    );
-    let mut has_to_warn = duty.leaves() && admin.outlook(None).await?.1.zones_suffice;
-    if has_to_warn && !is_confirmed && question::is_attended() {
-        has_to_warn = admin.outlook(Some(&Order::set_duties(nodes, duty))).await?.1.zones_suffice;
-        if !has_to_warn {
-            question::confirm(&format!("Warning: {warning}.\n"), "give up the zone", "changed")?;
-        }
+    let mut unit = if duty.leaves() { may_be_lost(&admin.outlook(None).await?.1) } else { None };
+    if let Some(lost) = unit
+        && !is_confirmed
+        && question::is_attended()
+        && may_be_lost(&admin.outlook(Some(&Order::set_duties(nodes, duty))).await?.1).is_none()
+    {
+        question::confirm(&format!("Warning: {}.\n", warning(nodes, lost)), &format!("give up the {lost}"), "changed")?;
+        unit = None;
     }
     let epoch = order(admin, nodes, duty).await?;
     // Another command may have taken the zone's other nodes meanwhile.
     let (moves, outlook) = admin.outlook_with_retries().await?;
-    if has_to_warn && !outlook.zones_suffice {
-        output::note(&format!("warning: {warning}"));
+    if let Some(lost) = unit.filter(|_| may_be_lost(&outlook).is_none()) {
+        output::note(&format!("warning: {}", warning(nodes, lost)));
     }
     Ok((epoch, moves, outlook))
+}
+
+/// `zone` or `host`, if the nodes are spread so that any one of those can be lost.
+fn may_be_lost(outlook: &Outlook) -> Option<&'static str> {
+    outlook.zones_suffice.then_some("zone").or(outlook.hosts_suffice.then_some("host"))
+}
+
+fn warning(nodes: &[NodeId], unit: &str) -> String {
+    format!(
+        "without {}, the other nodes are spread over too few {unit}s: some keys will stop if one {unit} fails; to keep that safety, first add \
+         a node to the {unit} that is left empty",
+        output::node_list(nodes)
+    )
 }
 
 /// An empty node that leaves is forgotten, so a repeated order is refused because it has worked. The view tells.

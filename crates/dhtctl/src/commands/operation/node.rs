@@ -70,7 +70,7 @@ pub(crate) struct LeaveFlags {
     /// Print what would move, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Don't ask if the other nodes are in too few zones.
+    /// Don't ask if the other nodes are spread over too few zones or hosts.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

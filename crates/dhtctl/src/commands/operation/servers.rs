@@ -31,7 +31,7 @@ pub(crate) struct RmServerFlags {
     /// The server: its address, its port, or its node ID such as n3.
     #[arg(value_name = "SERVER")]
     name: ServerName,
-    /// Don't ask if the other servers are in too few zones.
+    /// Don't ask if the other servers are spread over too few zones or hosts.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

@@ -6,7 +6,7 @@ use super::groups::Division;
 use super::needed::Unmet;
 use super::problem::{Life, Problem};
 use super::quotas::OVERLOAD_MAX;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::NodeId;
 
 /// The weight that is suggested for a small disk fills this part of the node's capacity.
@@ -20,6 +20,8 @@ pub enum Concession {
     Held { node: NodeId, replicas: usize, bytes: u64, obstacle: Obstacle },
     /// P81 (repairs leave room): partitions have too few replicas, and no node has room for another one.
     Short { partitions: usize, bytes: u64 },
+    /// P91 (hosts): one host keeps a majority of these partitions, because the other hosts lack room for their replicas.
+    Crowded { partitions: usize, bytes: u64 },
     /// P66 (room): the node's `share` of replicas is more than the number that `fits` on its disk. `weight` is a weight with which the
     /// share would fit, if there is one.
     TooSmall { node: NodeId, fits: u32, share: u32, weight: Option<u32> },
@@ -47,7 +49,7 @@ pub(super) fn find(
     unmet: &[Unmet],
 ) -> Vec<Concession> {
     let mut sums: BTreeMap<(Option<NodeId>, Obstacle), (usize, u64)> = BTreeMap::new();
-    for Unmet { partition, leaves, lacks_room } in unmet {
+    for Unmet { partition, leaves, lacks_room, .. } in unmet.iter().filter(|it| !it.is_crowded) {
         let obstacle = if *lacks_room { Obstacle::Room } else { Obstacle::Zones };
         let (count, bytes) = sums.entry((leaves.map(|place| problem.sites[place].id), obstacle)).or_default();
         (*count, *bytes) = (*count + 1, bytes.saturating_add(disks::with_headroom(problem.bytes[*partition])));
@@ -56,12 +58,21 @@ pub(super) fn find(
         Some(node) => Concession::Held { node, replicas: count, bytes, obstacle },
         None => Concession::Short { partitions: count, bytes },
     });
-    let mut found = Vec::from_iter(held.chain(too_small(problem, disks)).chain(large_group(problem, division)));
+    let mut found = Vec::from_iter(held.chain(crowded(problem, unmet)));
+    found.extend(too_small(problem, disks).into_iter().chain(large_group(problem, division)));
     // While steps remain or a node is dead, these goals may still be reached.
     if steps.is_empty() && problem.sites.iter().all(|site| site.life == Life::Alive) {
         found.extend(strays(problem, division).into_iter().chain(uneven(problem, division, disks)));
     }
     found
+}
+
+/// Crowded zones are not reported here: the verdict has an alarm for them.
+fn crowded(problem: &Problem, unmet: &[Unmet]) -> Option<Concession> {
+    let without_room = unmet.iter().filter(|it| problem.zones_are_hosts && it.is_crowded && it.lacks_room);
+    let partitions = BTreeSet::from_iter(without_room.map(|it| it.partition));
+    let bytes = partitions.iter().map(|it| disks::with_headroom(problem.bytes[*it])).fold(0, u64::saturating_add);
+    (!partitions.is_empty()).then_some(Concession::Crowded { partitions: partitions.len(), bytes })
 }
 
 fn too_small(problem: &Problem, disks: &Disks) -> Vec<Concession> {

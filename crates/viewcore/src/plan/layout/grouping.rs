@@ -6,12 +6,15 @@
 //! 2. A group that is too small merges with another one, and a group that has reached twice the size splits.
 //! 3. After a split or an overload, the most wasteful group trades nodes with the others. If an overload remains, it is dissolved.
 //! 4. If that would make groups too large, the zones decide. Similar zones keep the overload, and others get larger groups.
+//!    P91 (hosts): hosts keep the overload too, unless so few nodes are on the other hosts that some small group would lack them.
 
 use super::quotas::{self, Member, Shape};
 use crate::zones;
 
 /// A node changes its group only if that reduces the waste by more than this part of an average node's share.
 const GAIN_MIN: f64 = 0.05;
+/// The [severity](quotas::severity) of groups in which nodes hold one and a half times their share.
+const FRESH_START_FROM: usize = 15;
 
 /// Lists of indexes of the members.
 type Groups = Vec<Vec<usize>>;
@@ -25,6 +28,7 @@ pub(super) fn regroup(members: &[Member], shape: Shape, before: Groups) -> Group
     while rules.faults(&groups) > (0, 0)
         && let Some(better) = [groups.clone(), sorted(&groups)]
             .into_iter()
+            .chain(rules.fresh_start(&groups))
             .map(|start| rules.even_out(rules.split(start)))
             .find(|changed| rules.faults(changed) < rules.faults(&groups))
     {
@@ -72,11 +76,37 @@ impl Rules<'_> {
         sizes.iter().all(|size| *size <= smallest + (smallest / 4).max(1))
     }
 
+    /// The most groups that can each have enough zones for a partition.
+    fn count_max(self) -> usize {
+        let (Shape { replicas, per_zone, .. }, sizes) = (self.shape, self.zone_sizes());
+        let have_all_zones = |count: &usize| zones::places(&sizes, count * per_zone) >= count * replicas;
+        (1..=self.members.len()).take_while(have_all_zones).last().unwrap_or(1)
+    }
+
+    /// Whether groups keep their size even if that overloads some nodes.
+    fn stay_small(self) -> bool {
+        match self.shape.zones_are_hosts {
+            true => self.count_max().saturating_mul(2 * self.shape.least - 1) >= self.members.len(),
+            false => self.have_similar_zones(),
+        }
+    }
+
     /// The overload and the nodes by which the largest group is too large, the more important one first.
     fn faults(self, groups: &Groups) -> (usize, usize) {
         let surplus = groups.iter().map(|group| group.len().saturating_sub(self.most)).max().unwrap_or(0);
-        let overload = usize::from(self.is_overloaded(groups));
-        if self.have_similar_zones() { (surplus, overload) } else { (overload, surplus) }
+        let overload = match self.is_overloaded(groups) {
+            // The groups may have been formed without regard to hosts, so a smaller overload is worth a change too.
+            true if self.shape.zones_are_hosts => quotas::severity(self.members, self.shape, &sorted(groups)),
+            is_overloaded => usize::from(is_overloaded),
+        };
+        if self.stay_small() { (surplus, overload) } else { (overload, surplus) }
+    }
+
+    /// P91 (hosts): one group of all members, to be split anew. That moves much data, so it is only for a severe overload. No single trade
+    /// helps a group whose nodes are all on one host.
+    fn fresh_start(self, groups: &Groups) -> Option<Groups> {
+        let is_severe = || quotas::severity(self.members, self.shape, &sorted(groups)) >= FRESH_START_FROM;
+        (self.shape.zones_are_hosts && is_severe()).then(|| vec![(0..self.members.len()).collect()])
     }
 
     /// Adds the new members, and merges the groups that are too small.
@@ -112,9 +142,7 @@ impl Rules<'_> {
 
     /// Splits the groups that are too large, as far as each part can have all zones.
     fn split(self, mut groups: Groups) -> Groups {
-        let (Shape { replicas, per_zone, least, .. }, sizes) = (self.shape, self.zone_sizes());
-        let have_all_zones = |count: &usize| zones::places(&sizes, count * per_zone) >= count * replicas;
-        let count_max = (1..=self.members.len()).take_while(have_all_zones).last().unwrap_or(1);
+        let (least, count_max) = (self.shape.least, self.count_max());
         for group in 0..groups.len() {
             let count = (groups[group].len() / least).min((count_max + 1).saturating_sub(groups.len()));
             if count > 1 {
@@ -152,7 +180,7 @@ impl Rules<'_> {
                 for index in groups.remove(self.by_waste(&groups)[0]) {
                     self.admit(&mut groups, vec![index], |size| size);
                 }
-            } else if self.have_similar_zones() {
+            } else if self.stay_small() {
                 break;
             } else {
                 self.most = usize::MAX;
@@ -211,7 +239,7 @@ mod tests {
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 
-    const SHAPE: Shape = Shape { partitions: 256, replicas: 3, per_zone: 1, least: 6 };
+    const SHAPE: Shape = Shape { partitions: 256, replicas: 3, per_zone: 1, least: 6, zones_are_hosts: false };
 
     /// The first three nodes are in the three zones.
     fn members(nodes: &[(usize, u32)]) -> Vec<Member> {

@@ -91,6 +91,7 @@ impl Groups {
             replicas: problem.replicas,
             per_zone: problem.per_zone(),
             least,
+            zones_are_hosts: problem.zones_are_hosts,
         };
         let places: Vec<usize> = problem.staying().collect();
         let (members, groups) = self.follow(problem, shape, &places, &division.shares);
@@ -131,8 +132,14 @@ impl Groups {
             |place: &usize| disks.held(*place) > 0 && (!sites[*place].stays() || sites[*place].life == Life::Away);
         let mut missed = Vec::from_iter((0..sites.len()).filter(is_missed).map(|place| sites[place]));
         missed.sort_by_key(Site::stays);
+        // P91 (hosts): a machine is often replaced by one with another address.
+        let is_on_new_host = |place: &usize| {
+            let is_beside = |other: &usize| sites[*other].zone == sites[*place].zone;
+            problem.zones_are_hosts && (0..sites.len()).filter(is_beside).all(|other| disks.held(other) == 0)
+        };
         for old in missed {
-            let Some(nth) = new.iter().position(|place| sites[*place].zone == old.zone) else { continue };
+            let beside = new.iter().position(|place| sites[*place].zone == old.zone);
+            let Some(nth) = beside.or_else(|| new.iter().position(is_on_new_host)) else { continue };
             let successor = &mut without.sites[new.remove(nth)];
             if !old.stays() {
                 self.nodes.iter_mut().flatten().filter(|node| **node == old.id).for_each(|node| *node = successor.id);

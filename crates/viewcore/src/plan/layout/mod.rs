@@ -7,6 +7,8 @@
 //! | P65 (groups): few nodes share partitions | `grouping` forms groups, `quotas` and `homes` give them their partitions |
 //! | even shares | [`placement`] suggests the fewest moves within each group |
 //!
+//! P91 (hosts): the planner's zones may be hosts. `Problem::zones_are_hosts` marks the few places where that makes a difference.
+//!
 //! A round follows that order. First come the steps that partitions need (`needed`), then those that relieve full disks, and then the
 //! suggestions that harm neither zones nor disks (`optional`). `concessions` reports afterwards which goals were not reached.
 //!

@@ -35,6 +35,8 @@ pub(super) struct Unmet {
     pub(super) leaves: Option<usize>,
     /// Whether a lack of room is the obstacle. Otherwise only the zones are.
     pub(super) lacks_room: bool,
+    /// The replica should only leave because its zone has too many.
+    pub(super) is_crowded: bool,
 }
 
 /// Takes the steps, the most urgent first, so that these get the free space. `suggested` is indexed by partition.
@@ -53,11 +55,11 @@ pub(super) fn take(choice: &mut Choice<'_>, suggested: &[Option<PlacementStep>])
         let joins = suggested[partition].and_then(|step| step.joins);
         match needs.iter().find_map(|need| Some((*need, rules.receiver(choice, *need, joins)?))) {
             Some((need, joins)) => choice.take(partition, Some(joins), need.leaves, rules.fill(choice, need)),
-            // Too few nodes in the whole cluster are reported elsewhere, and so are crowded zones.
+            // Too few nodes in the whole cluster are reported elsewhere.
             None if candidates(choice, partition).next().is_none() => {}
-            None => unmet.extend(needs.iter().filter(|need| need.reason != Reason::Zones).map(|need| {
+            None => unmet.extend(needs.iter().map(|need| {
                 let lacks_room = candidates(choice, partition).any(|to| rules.keeps_promise(choice, *need, to));
-                Unmet { partition, leaves: need.leaves, lacks_room }
+                Unmet { partition, leaves: need.leaves, lacks_room, is_crowded: need.reason == Reason::Zones }
             })),
         }
     }
@@ -141,6 +143,8 @@ impl Rules {
         match need.reason {
             Reason::Replica(_) | Reason::Repair if self.do_all_repairs_fit || lacks_one => Fill::ForRepair,
             Reason::Replica(_) | Reason::Repair => Fill::Well,
+            // P91 (hosts): no operator has asked for these moves, so they use no headroom.
+            Reason::Zones if choice.problem.zones_are_hosts => Fill::Well,
             Reason::Zones => Fill::ForZones,
             Reason::Departure => Fill::Brim,
         }

@@ -51,6 +51,8 @@ pub struct Problem {
     pub replicas: usize,
     /// The fewest nodes of a group, more than `replicas`. `None` if there are no groups.
     pub group_size: Option<usize>,
+    /// P91 (hosts): the nodes have no zones, and each [`Site::zone`] is a host.
+    pub zones_are_hosts: bool,
 }
 
 impl Problem {

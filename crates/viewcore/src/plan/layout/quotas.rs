@@ -23,6 +23,8 @@ pub(super) struct Shape {
     pub(super) per_zone: usize,
     /// The fewest nodes of a group.
     pub(super) least: usize,
+    /// P91 (hosts).
+    pub(super) zones_are_hosts: bool,
 }
 
 /// The groups' numbers of partitions, in proportion to their capacities. Groups are lists of indexes of `members`.
@@ -45,6 +47,14 @@ pub(super) fn are_bearable(members: &[Member], shape: Shape, groups: &[Vec<usize
         || capacities.iter().all(|capacity| *capacity > 0.0)
             && whole <= (OVERLOAD_MAX + 1e-6) * capacities.iter().sum::<f64>()
             && groups.iter().zip(&capacities).zip(apportion(shape.partitions, &capacities)).all(is_bearable)
+}
+
+/// Ranks groups that are not [bearable](are_bearable): first by how many can hold no partition, then by the overload in tenths.
+pub(super) fn severity(members: &[Member], shape: Shape, groups: &[Vec<usize>]) -> usize {
+    const USELESS_GROUP: usize = 1_000;
+    let (whole, capacities) = (measure(shape, members.to_vec()).capacity, capacities(members, shape, groups));
+    let tenths = (10.0 * whole / capacities.iter().sum::<f64>() + 1e-6) as usize;
+    USELESS_GROUP * capacities.iter().filter(|capacity| **capacity <= 0.0).count() + tenths.clamp(1, USELESS_GROUP - 1)
 }
 
 fn capacities(members: &[Member], shape: Shape, groups: &[Vec<usize>]) -> Vec<f64> {

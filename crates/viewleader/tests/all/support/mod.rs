@@ -176,7 +176,7 @@ impl Cluster {
             insecure: false,
             cluster: ClusterSettings {
                 partitions: PartitionCount::new(16).unwrap(),
-                replication: 3,
+                replication: None,
                 expect_nodes: 3,
                 hash_tags: true,
             },

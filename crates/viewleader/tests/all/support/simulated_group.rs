@@ -96,7 +96,7 @@ fn config(place: usize, directory: &Path) -> Config {
         insecure: true,
         cluster: ClusterSettings {
             partitions: PartitionCount::new(16).unwrap(),
-            replication: 3,
+            replication: None,
             expect_nodes: 3,
             hash_tags: true,
         },

@@ -69,7 +69,7 @@ fn outlook_text(Outlook { now, then, unfinished, concessions, .. }: &Outlook) ->
     let mut lines = Vec::new();
     if now.exposed_partitions != then.exposed_partitions {
         let (now, then) = (counted(now.exposed_partitions as usize, "partition"), then.exposed_partitions);
-        lines.push(format!("{now} would stop with one zone now, {then} afterwards"));
+        lines.push(format!("{now} would stop with one zone or host now, {then} afterwards"));
     }
     if now.peer_pairs_percent() != then.peer_pairs_percent() {
         lines.push(format!(
@@ -85,7 +85,8 @@ fn outlook_text(Outlook { now, then, unfinished, concessions, .. }: &Outlook) ->
 fn outlook_json(outlook: &Outlook) -> Value {
     let spread = |Spread { peers_max, peer_pairs, nodes, exposed_partitions, .. }| json!({ "peers_max": peers_max, "peer_pairs": peer_pairs, "nodes": nodes, "exposed_partitions": exposed_partitions });
     json!({
-        "zones_suffice": outlook.zones_suffice, "now": spread(outlook.now), "then": spread(outlook.then),
+        "zones_suffice": outlook.zones_suffice, "hosts_suffice": outlook.hosts_suffice,
+        "now": spread(outlook.now), "then": spread(outlook.then),
         "unfinished": outlook.unfinished, "concessions": outlook.concessions,
     })
 }
