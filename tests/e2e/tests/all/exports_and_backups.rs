@@ -77,9 +77,9 @@ async fn export_and_import(playground: &Playground) -> Result<()> {
     std::fs::write(&partial, [&complete[..], b"{\"key\":1}\n"].concat())?;
     let bad = format!("line {}", before.len() + 1);
     run_refused(&leaders, &format!("import {}", partial.display()), USAGE, &[&bad, "nothing was imported"])?;
-    ensure!(all_keys(&client).await?.is_empty(), "a file with a mistake was imported in part");
     let said = e2e::dhtctl_commands::feed(&leaders, "import", std::fs::read(&partial)?, USAGE)?;
-    ensure!(said.contains(&format!("continue with --from-line {}", before.len() + 1)), "{said}");
+    ensure!(said.contains(&bad) && said.contains("nothing was imported"), "{said}");
+    ensure!(all_keys(&client).await?.is_empty(), "an input with a mistake was imported in part");
     let imported = json(&leaders, &format!("import {name}"))?;
     ensure!(imported["imported"] == before.len(), "{imported}");
     ensure!(without_versions(all_keys(&client).await?) == without_versions(before), "the keys have changed");

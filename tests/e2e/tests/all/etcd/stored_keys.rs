@@ -30,6 +30,7 @@ async fn dhtctl_leaves_namespaces_out_unless_they_are_named() -> Result<()> {
         printed(&leaders, "scan --keys-only")? == "A\n_etcd/x\nz\n" && printed(&leaders, "count --prefix _")? == "1\n"
     );
     ensure!(printed(&leaders, "export")?.lines().count() == 3);
+    ensure!(feed(&leaders, "export", "", 0)?.contains("1 etcd namespace, which dhtctl backup includes: default"));
     ensure!(printed(&leaders, "scan --keys-only --prefix _etcd/")?.contains(HEAD));
     let store = client::Client::connect(&leaders, client::Options::default()).await?;
     ensure!(store.count("").await? > 23, "the library hides them");
@@ -106,7 +107,7 @@ async fn an_import_brings_in_only_missing_namespaces() -> Result<()> {
     front.put("exported", "").await?;
     let export = printed(&leaders, "export --prefix _etcd/")?;
     let newest = front.put("later", "").await?;
-    ensure!(feed(&leaders, "import", &export, 0)?.contains("--namespaces brings in"));
+    ensure!(feed(&leaders, "import", &export, exit_code::USAGE)?.contains("--namespaces brings in"));
     ensure!(feed(&leaders, "import --namespaces", &export, 0)?.contains("default, which exists"));
     ensure!(front.range(all_keys()).await?.count == 2);
 
@@ -118,6 +119,10 @@ async fn an_import_brings_in_only_missing_namespaces() -> Result<()> {
     ensure!(feed(&leaders, "import --namespaces", &export, 0)?.contains("1 etcd namespace (default)"));
     eventually("it is served", async || front.range(all_keys()).await.is_ok_and(|all| all.count == 1)).await?;
     ensure!(front.put("new", "").await? > newest);
+
+    run(&leaders, "namespace remove default --yes", 0)?;
+    run(&leaders, "namespace create default", 0)?;
+    ensure!(feed(&leaders, "import --namespaces", &export, exit_code::USAGE)?.contains("default, which exists"));
     Ok(())
 }
 

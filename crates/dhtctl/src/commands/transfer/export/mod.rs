@@ -3,7 +3,7 @@
 mod partial_file;
 mod stopped;
 
-use crate::connection::client_errors::to_failure;
+use crate::connection::client_errors::{namespace_failure, to_failure};
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Lines, counted};
 use crate::terminal::progress::Progress;
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use clap::Args;
 use client::{Client, Scan, ScanItem, ScanOptions};
 use daemon::{Exit, Failure};
+use etcd_front::{Error, Namespaces};
 use partial_file::PartialFile;
 use restore::key_lines::KeyLine;
 use serde_json::json;
@@ -19,6 +20,7 @@ use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use stopped::StoppedCluster;
+use types::namespaces;
 
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -28,7 +30,7 @@ use stopped::StoppedCluster;
     output continues with --after and its last key.\n\n\
     The result has every key that was written before the export began. Changes made meanwhile may be included or not, even \
     half of a transaction. dhtctl backup copies all keys as they were at one instant. The keys of etcd namespaces are left \
-    out, unless --prefix begins with _etcd/.\n\n\
+    out, unless --prefix begins with _etcd/. The command names those namespaces.\n\n\
     With --from-dir, nothing has to run, nothing in the directories changes, and namespaces are included. TMPDIR needs room for a copy of their stores. \
     The exit code is 4 if the directories are no majority for some partitions, which are then named."
 )]
@@ -59,6 +61,21 @@ fn scan(client: &Client, prefix: Bytes, after: Bytes) -> Box<Scan> {
 }
 
 impl Source {
+    /// The names of the etcd namespaces whose keys have this prefix, and are left out.
+    async fn hidden_namespaces(&self, prefix: &[u8]) -> Result<Vec<String>, Failure> {
+        let hides_them = namespaces::ROOT.as_bytes().starts_with(prefix) && !namespaces::are_named_by(prefix);
+        let listed = match self {
+            Source::Running(client, _) if hides_them => Namespaces::new(client.clone()).list().await,
+            _ => return Ok(Vec::new()),
+        };
+        let name = |namespace: Result<etcd_front::Summary, Error>| match namespace {
+            Ok(summary) => Ok(summary.name.to_string()),
+            Err(Error::Damaged(name, _) | Error::NewerFormat(name)) => Ok(name.to_string()),
+            Err(error) => Err(namespace_failure(error)),
+        };
+        listed.map_err(namespace_failure)?.into_iter().map(name).collect()
+    }
+
     fn continue_after(&mut self, prefix: Bytes, after: Bytes) {
         match self {
             Source::Running(client, running) => *running = scan(client, prefix, after),
@@ -96,6 +113,11 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ExportFlags) -> Result<Exi
         let origin = format!("{} {from_dir:?}", stopped.cluster());
         (Source::Stopped(Box::new(stopped)), origin)
     };
+    let left_out = source.hidden_namespaces(&prefix).await?;
+    if !left_out.is_empty() {
+        let (count, names) = (counted(left_out.len(), "etcd namespace"), left_out.join(", "));
+        output::note(&format!("this leaves out {count}, which dhtctl backup includes: {names}"));
+    }
     let Some(file) = file.filter(|file| file.as_os_str() != "-") else {
         source.continue_after(prefix, after.unwrap_or_default().into_vec().into());
         return to_stdout(&mut source).await;
@@ -111,7 +133,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ExportFlags) -> Result<Exi
     output::print(
         globals.output,
         || format!("exported {} to {name}", counted(count, "key")),
-        || json!({ "exported": count, "file": name.to_string() }),
+        || json!({ "exported": count, "file": name.to_string(), "namespaces_left_out": left_out }),
         || vec![count.to_string()],
     )?;
     source.finish()

@@ -1,8 +1,9 @@
 //! Reads one entry in JSON: ours, etcd's or Consul's.
 //!
 //! etcd and Consul encode with base64, and a filter such as `jq` can put their entries into any container. So an entry's own fields
-//! tell its format. The look of a value never does: `5432` is valid base64, too.
+//! tell its format. The look of a value never does: `5432` is valid base64, too. If the fields leave a doubt, the entry is refused.
 
+use super::choices::Origin;
 use super::sink::Sink;
 use client::json::from_base64;
 use restore::key_lines::KeyLine;
@@ -36,24 +37,70 @@ impl Store {
         }
     }
 
-    fn mark_in<'a>(self, Fields(fields): &'a Fields<'_>) -> Option<&'a str> {
-        let mark = fields.iter().find(|(name, json)| self.marks().contains(&name.as_str()) && number(json).is_some());
-        mark.map(|(name, _)| name.as_str())
+    fn is_mark(self, name: &str, json: &RawValue) -> bool {
+        self.marks().contains(&name) && number(json).is_some()
     }
 
-    fn of(fields: &Fields<'_>) -> Option<Store> {
-        // Other programs have flags, too. Consul's values are never numbers, lists or objects.
-        let may_be_encoded = fields.value().is_some_and(|json| json.get().starts_with('"') || json.get() == "null");
-        match (Store::Etcd.mark_in(fields), Store::Consul.mark_in(fields)) {
-            (Some(_), _) => Some(Store::Etcd),
-            (None, Some(_)) if may_be_encoded => Some(Store::Consul),
-            _ => None,
-        }
+    fn mark_in<'a>(self, Fields(fields): &'a Fields<'_>) -> Option<&'a str> {
+        fields.iter().find(|(name, json)| self.is_mark(name, json)).map(|(name, _)| name.as_str())
     }
+
+    /// The store that has written the entry, going by its fields.
+    ///
+    /// # Errors
+    /// If they don't tell.
+    fn of(fields: &Fields<'_>) -> Result<Option<Store>, String> {
+        if Store::Etcd.mark_in(fields).is_some() {
+            return Ok(Some(Store::Etcd));
+        }
+        // Consul's values are never numbers, lists or objects.
+        let Some(value) = fields.value().filter(|json| json.get().starts_with('"') || json.get() == "null") else {
+            return Ok(None);
+        };
+        // Other programs have flags, too.
+        let is_index =
+            |(name, json): &(String, &RawValue)| name.ends_with("Index") && Store::Consul.is_mark(name, json);
+        if fields.0.iter().any(is_index) {
+            return Ok(Some(Store::Consul));
+        }
+        if let Some(mark) = Store::Consul.mark_in(fields) {
+            return Err(Store::Consul.doubt(mark));
+        }
+        // A filter makes `null` of a field that it has misspelled.
+        for store in [Store::Etcd, Store::Consul] {
+            let spoiled = fields.0.iter().find(|(name, json)| store.marks().contains(&&**name) && json.get() == "null");
+            if let Some((mark, _)) = spoiled.filter(|_| encoded("value", value, store, fields).is_ok()) {
+                return Err(store.doubt(mark));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The error for an entry of which only this field suggests the store.
+    pub(super) fn doubt(self, mark: &str) -> String {
+        format!(
+            "only `{mark}` suggests that it is from {}; give --entries {} to decode base64, or --entries plain to store the values as they are",
+            self.name(),
+            self.name().to_lowercase()
+        )
+    }
+}
+
+/// Whether the entry has just the fields that `consul kv export` writes, in their order.
+pub(super) fn is_as_consul_exports(text: &[u8]) -> bool {
+    let Ok(Fields(fields)) = serde_json::from_slice(text) else { return false };
+    // Consul Enterprise adds these two.
+    let names = fields.iter().map(|(name, _)| name.as_str()).filter(|name| !["namespace", "partition"].contains(name));
+    names.eq(["key", "flags", "value"]) && number(fields[1].1).is_some() && fields[2].1.get().starts_with('"')
 }
 
 /// Returns the store that has written the entry, and its key. `known` is the store if the container tells it.
 pub(super) fn parse(text: &[u8], known: Option<Store>, sink: &Sink) -> (Option<Store>, Result<KeyLine, String>) {
+    let known = known.or(match sink.choices.entries {
+        Some(Origin::Etcd) => Some(Store::Etcd),
+        Some(Origin::Consul) => Some(Store::Consul),
+        Some(Origin::Plain) | None => None,
+    });
     let exported = KeyLine::parse(text);
     if exported.is_ok() && known.is_none() {
         return (None, exported);
@@ -66,10 +113,12 @@ pub(super) fn parse(text: &[u8], known: Option<Store>, sink: &Sink) -> (Option<S
         }
         Err(_) => return (known, exported),
     };
-    match known.or_else(|| Store::of(&fields)) {
+    let is_told = known.is_some() || sink.choices.entries.is_some();
+    match if is_told { Ok(known) } else { Store::of(&fields) } {
+        Err(doubt) => (None, Err(doubt)),
         // The error names a column of the original text.
-        None if fields.0.iter().all(|(name, _)| is_ours(name)) => (None, exported),
-        store => (store, translate(&fields, store, sink)),
+        Ok(None) if fields.0.iter().all(|(name, _)| is_ours(name)) => (None, exported),
+        Ok(store) => (store, translate(&fields, store, sink)),
     }
 }
 
@@ -100,14 +149,11 @@ fn translate(fields: &Fields<'_>, store: Option<Store>, sink: &Sink) -> Result<K
         }
     }
     let mut line = KeyLine::parse(format!("{{{}}}", exported.join(",")).as_bytes())?;
-    if store == Some(Store::Etcd) && line.value.get_or_insert_default().is_empty() {
-        sink.remark("some values are empty; if you used etcdctl with --keys-only, import again without it");
+    if store == Some(Store::Etcd) {
+        sink.note_value(line.value.get_or_insert_default());
     }
     if !ignored.is_empty() {
         sink.ignores_fields(&ignored);
-    }
-    if store.is_none() {
-        warn_of_spoiled_marks(fields, &ignored, sink);
     }
     match (ttl_ms, line.lifetime) {
         (None, _) => Ok(line),
@@ -118,30 +164,17 @@ fn translate(fields: &Fields<'_>, store: Option<Store>, sink: &Sink) -> Result<K
     }
 }
 
-/// A field such as `"flags":null` may be the user's own, or what a filter has left of a mark.
-fn warn_of_spoiled_marks(fields: &Fields<'_>, ignored: &[&str], sink: &Sink) {
-    for store in [Store::Etcd, Store::Consul] {
-        let Some(mark) = ignored.iter().find(|name| store.marks().contains(name)) else { continue };
-        if fields.value().is_some_and(|json| encoded("value", json, store, fields).is_ok()) {
-            sink.remark(format!(
-                "warning: entries whose `{mark}` is not a number are not decoded from base64; if they are from {}, set it to 0",
-                store.name()
-            ));
-        }
-    }
-}
-
 /// A field that `store` has encoded, as an export writes it.
 fn encoded(name: &str, json: &RawValue, store: Store, fields: &Fields<'_>) -> Result<String, String> {
     let text = serde_json::from_str::<Option<String>>(json.get()).ok().map(Option::unwrap_or_default);
     match (text.filter(|text| from_base64(text.as_bytes()).is_ok()), store.mark_in(fields)) {
         (Some(text), _) => Ok(format!(r#""{name}":{{"base64":"{text}"}}"#)),
         (None, Some(mark)) => Err(format!(
-            "it has `{mark}` like an entry of {}, but its {name} is not base64; if the entries are decoded already, keep only their \
-             fields key and value",
+            "it has `{mark}` like an entry of {}, but its {name} is not base64; if the entries are decoded already, give \
+             --entries plain",
             store.name()
         )),
-        (None, None) => Err(format!("its {name} is not base64; import the answer of {} as it was", store.name())),
+        (None, None) => Err(format!("its {name} is not base64; import the entries of {} as they were", store.name())),
     }
 }
 

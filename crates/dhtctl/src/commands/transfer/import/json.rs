@@ -82,7 +82,7 @@ pub(super) fn read_documents(text: impl Read, sink: &Sink) -> Result<(), String>
             .map_err(|error| entries.failure.take().unwrap_or_else(|| explain(&error)))?;
         match documents.end() {
             Err(error) if error.is_syntax() => {} // another document follows
-            end => return end.map_err(|error| explain(&error)),
+            end => return end.map(|()| entries.check_page(None)).map_err(|error| explain(&error)),
         }
     }
 }
@@ -100,14 +100,18 @@ struct Entries<'a> {
     count: Cell<u64>,
     /// What was read since the last entry.
     bytes: Cell<usize>,
-    is_etcd: Cell<bool>,
+    /// The store whose answer or export is being read.
+    store: Cell<Option<Store>>,
+    /// How many keys must follow, if etcd's last answer was a page with `more`.
+    keys_to_come: Cell<Option<u64>>,
     /// The error of an entry, without the place that serde adds.
     failure: Cell<Option<String>>,
 }
 
 impl Entries<'_> {
     fn new(sink: &Sink) -> Entries<'_> {
-        Entries { sink, count: Cell::new(0), bytes: Cell::new(0), is_etcd: Cell::new(false), failure: Cell::new(None) }
+        let (count, bytes, store, keys_to_come, failure) = Default::default();
+        Entries { sink, count, bytes, store, keys_to_come, failure }
     }
 
     fn limit(&self, source: impl Read) -> impl Read {
@@ -117,11 +121,44 @@ impl Entries<'_> {
     fn take(&self, entry: &RawValue) -> Result<(), String> {
         self.bytes.set(0);
         self.count.set(self.count.get() + 1);
-        let (store, line) = entry::parse(entry.get().as_bytes(), self.is_etcd.get().then_some(Store::Etcd), self.sink);
+        let (store, line) = entry::parse(entry.get().as_bytes(), self.store.get(), self.sink);
         if self.count.get() == 1 {
             self.sink.send(Found::Format(store.map_or("JSON", Store::name)));
         }
         self.sink.key("entry", self.count.get(), line)
+    }
+
+    /// An array is an export of Consul if its first entry is as Consul writes them. Then all others must be, too.
+    fn take_from_array(&self, entry: &RawValue, is_first: bool) -> Result<(), String> {
+        let is_of_consul = || entry::is_as_consul_exports(entry.get().as_bytes());
+        match self.store.get() {
+            None if is_first && self.sink.choices.entries.is_none() && is_of_consul() => {
+                self.store.set(Some(Store::Consul));
+            }
+            Some(Store::Consul) if !is_of_consul() => {
+                let number = self.count.get() + 1;
+                return Err(format!(
+                    "entry {number} differs from those before it, in which {}",
+                    Store::Consul.doubt("flags")
+                ));
+            }
+            _ => {}
+        }
+        self.take(entry)
+    }
+
+    /// Notes a gap unless an answer with `count` keys in its range continues the last one. The input's end has no `count`.
+    fn check_page(&self, count: Option<u64>) {
+        if self.keys_to_come.take().is_some_and(|to_come| Some(to_come) != count) {
+            self.sink.gap("the keys after a page of etcd that has `more`: run etcdctl without --limit");
+        }
+    }
+
+    /// Keeps the message from serde, which would add a place to it.
+    fn fail<E: serde::de::Error>(&self, why: String) -> E {
+        let error = E::custom(&why);
+        self.failure.set(Some(why));
+        error
     }
 }
 
@@ -141,28 +178,33 @@ impl<'de> Visitor<'de> for &Entries<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
+        let (outer_store, entries_before) = (self.store.get(), self.count.get());
         while let Some(entry) = entries.next_element::<Box<RawValue>>()? {
-            self.take(&entry).inspect_err(|why| self.failure.set(Some(why.clone()))).map_err(A::Error::custom)?;
+            self.take_from_array(&entry, self.count.get() == entries_before)
+                .map_err(|why| self.fail::<A::Error>(why))?;
         }
+        self.store.set(outer_store);
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut answer: A) -> Result<(), A::Error> {
-        self.is_etcd.set(true);
+        self.store.set(Some(Store::Etcd));
+        let (entries_before, mut has_more, mut count) = (self.count.get(), false, None);
         while let Some(field) = answer.next_key::<String>()? {
             match field.as_str() {
                 "kvs" => answer.next_value_seed(self)?,
-                "more" => {
-                    if answer.next_value()? {
-                        self.sink.remark("etcd has more keys than these; use etcdctl without --limit");
-                    }
-                }
-                "header" | "count" => answer.next_value().map(|IgnoredAny| ())?,
+                "more" => has_more = answer.next_value()?,
+                // etcd's HTTP gateway puts it in quotes.
+                "count" => count = answer.next_value::<Box<RawValue>>()?.get().trim_matches('"').parse::<u64>().ok(),
+                "header" => answer.next_value().map(|IgnoredAny| ())?,
                 other => return Err(A::Error::unknown_field(other, &["header", "kvs", "more", "count"])),
             }
         }
-        self.is_etcd.set(false);
-        Ok(())
+        self.store.set(None);
+        self.check_page(count);
+        let taken = self.count.get() - entries_before;
+        self.keys_to_come.set(has_more.then(|| count.unwrap_or(0).saturating_sub(taken)));
+        self.sink.end_etcd_answer().map_err(|why| self.fail(why))
     }
 }
 

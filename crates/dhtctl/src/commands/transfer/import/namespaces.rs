@@ -1,9 +1,10 @@
 //! What an import does with the keys of etcd namespaces. Written over those of a namespace, they would undo its writes.
 
+use super::sink::Omission;
 use crate::commands::transfer::targets::restore_failure;
 use crate::connection::client_errors::namespace_failure;
 use daemon::Failure;
-use etcd_front::{Name, Namespaces, Part};
+use etcd_front::{Name, Namespaces, Part, Summary};
 use restore::KeyWriter;
 use restore::key_lines::KeyLine;
 use std::collections::BTreeMap;
@@ -28,8 +29,7 @@ pub(super) enum Verdict {
     Write,
     /// It is stored, or doesn't need to be.
     Done,
-    /// The text follows "left out 3 keys".
-    LeaveOut(String),
+    LeaveOut(Omission),
 }
 
 impl NamespaceImport {
@@ -50,10 +50,10 @@ impl NamespaceImport {
                     .await
                     .map_err(namespace_failure)?;
             let why = "with the tenants' authority, because this cluster has another; issue new credentials";
-            return Ok(if is_taken { Verdict::Done } else { Verdict::LeaveOut(why.to_owned()) });
+            return Ok(if is_taken { Verdict::Done } else { Verdict::LeaveOut(Omission::Harmless(why.to_owned())) });
         }
         let Some((name, part)) = Name::of_key(&line.key) else {
-            return Ok(Verdict::LeaveOut("under _etcd/{ that belong to no namespace".to_owned()));
+            return Ok(Verdict::LeaveOut(Omission::Loss("under _etcd/{ that belong to no namespace".to_owned())));
         };
         if part == Part::Hint {
             return Ok(Verdict::Done);
@@ -75,9 +75,18 @@ impl NamespaceImport {
                 Verdict::Done
             }
             _ => {
-                Verdict::LeaveOut(format!("of the etcd namespace {name}, which exists; to replace it, remove it first"))
+                let kind = format!("of the etcd namespace {name}, which exists; to replace it, remove it first");
+                let is_lost = part == Part::Head && self.is_another(&name, line).await?;
+                Verdict::LeaveOut(if is_lost { Omission::Loss(kind) } else { Omission::Harmless(kind) })
             }
         })
+    }
+
+    /// Whether this head stands for data, while the cluster's namespace of that name has another origin. A front may have created it.
+    async fn is_another(&self, name: &Name, head: &KeyLine) -> Result<bool, Failure> {
+        let head = head.value.clone().unwrap_or_default();
+        let has_data = Summary::of_stored(name, head.clone()).is_some_and(|summary| summary.used_bytes > 0);
+        Ok(has_data && !self.namespaces.stems_from(name, head).await.map_err(namespace_failure)?)
     }
 
     /// The namespaces that were brought in.

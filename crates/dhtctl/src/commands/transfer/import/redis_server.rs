@@ -14,7 +14,7 @@ use types::limits::{HASH_FIELDS_MAX, VALUE_BYTES_MAX};
 const BATCH_KEYS: usize = 64;
 const BEYOND_LIMITS: &str =
     "beyond our limits: a name has 1 to 1,024 bytes, a string 1 MiB, a hash 10,000 fields and 512 KiB";
-const EXPIRING_FIELDS: &str = "of the type hash whose fields have TTLs of their own; here only keys expire, so remove those TTLs with HPERSIST first";
+const EXPIRING_FIELDS: &str = "of the type hash whose fields have TTLs of their own, which HPERSIST removes";
 
 type Fields = std::collections::BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -36,12 +36,14 @@ pub(super) fn read(url: &str, timeout: Duration, sink: &Sink) -> Result<(), Fail
             stored.escape_ascii()
         ));
     }
+    let names_database = url.trim().rsplit_once('/').is_some_and(|(_, last)| last.parse() == Ok(number));
     let copy = || {
         let mut connection = redis::Client::open(server)?.get_connection_with_timeout(timeout)?;
         connection.set_read_timeout(Some(timeout))?;
         sink.send(Found::Format("Redis"));
         // Not every user may ask for this.
-        remark_on_other_keys(&cmd("INFO").query::<String>(&mut connection).unwrap_or_default(), number, sink);
+        let info = cmd("INFO").query::<String>(&mut connection).unwrap_or_default();
+        note_other_keys(&info, number, names_database, sink);
         let mut cursor = 0;
         loop {
             let (next, keys): (u64, Vec<Vec<u8>>) =
@@ -63,15 +65,18 @@ pub(super) fn read(url: &str, timeout: Duration, sink: &Sink) -> Result<(), Fail
     })
 }
 
-fn remark_on_other_keys(info: &str, database: i64, sink: &Sink) {
+/// A URL that names its database asks for no other.
+fn note_other_keys(info: &str, database: i64, names_database: bool, sink: &Sink) {
     if info.contains("cluster_enabled:1") {
-        sink.remark("this is one node of a Redis cluster; import from each of its primaries");
+        sink.gap("the other nodes of this Redis cluster: import from each of its primaries");
     }
     let databases = info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
     for (other, _) in databases.filter(|(number, _)| number.parse() != Ok(database)) {
-        sink.remark(format!(
-            "database {other} also has keys; a URL that ends in /{other} imports them into database {other}"
-        ));
+        if names_database {
+            sink.remark(format!("database {other} also has keys; a URL that ends in /{other} imports them"));
+        } else {
+            sink.gap(format!("database {other}: import each database with a URL that ends in /{database} or /{other}"));
+        }
     }
 }
 
@@ -82,11 +87,11 @@ fn read_keys(connection: &mut Connection, database: Database, keys: &[Vec<u8>], 
         match kind.as_str() {
             // It would overwrite a key of another database.
             _ if Database::split(&database.key(key.clone().into())).0 != database => {
-                sink.send(Found::LeftOut(format!("that begin with {}", Database::RESERVED_PREFIX)));
+                sink.lose_key(format!("that begin with {}", Database::RESERVED_PREFIX));
             }
             "string" | "hash" => wanted.push((key, kind == "hash")),
             "none" => {}
-            other => sink.send(Found::LeftOut(format!("of the type {other:.40}"))),
+            other => sink.lose_key(format!("of the type {other:.40}")),
         }
     }
     // A value of Redis can have 512 MiB.
@@ -94,7 +99,7 @@ fn read_keys(connection: &mut Connection, database: Database, keys: &[Vec<u8>], 
     let mut sizes = ask::<usize>(connection, sizes)?.into_iter();
     let is_large = |is_hash, size| size > Some(if is_hash { HASH_FIELDS_MAX } else { VALUE_BYTES_MAX });
     for _ in wanted.extract_if(.., |(_, is_hash)| is_large(*is_hash, sizes.next())) {
-        sink.send(Found::LeftOut(BEYOND_LIMITS.to_owned()));
+        sink.lose_key(BEYOND_LIMITS);
     }
     let values = wanted.iter().map(|(key, is_hash)| (if *is_hash { "HGETALL" } else { "GET" }, *key));
     let values: Vec<Value> = ask(connection, values)?;
@@ -104,13 +109,13 @@ fn read_keys(connection: &mut Connection, database: Database, keys: &[Vec<u8>], 
     for (((key, is_hash), value), ttl_ms) in wanted.into_iter().zip(values).zip(ttls) {
         let is_gone = matches!(ttl_ms, -2 | 0) || value == Value::Nil || value == Value::Array(Vec::new());
         if expiring.contains(&key) {
-            sink.send(Found::LeftOut(EXPIRING_FIELDS.to_owned()));
+            sink.lose_key(EXPIRING_FIELDS);
         } else if !is_gone {
             let (key, ttl_ms) = (database.key(key.clone().into()), u64::try_from(ttl_ms).ok());
-            sink.send(match stored(value, is_hash)?.and_then(|value| KeyLine::new(key, Some(value), ttl_ms, 0).ok()) {
-                Some(line) => Found::Key { unit: None, number: 0, line },
-                None => Found::LeftOut(BEYOND_LIMITS.to_owned()),
-            });
+            match stored(value, is_hash)?.and_then(|value| KeyLine::new(key, Some(value), ttl_ms, 0).ok()) {
+                Some(line) => sink.send(Found::Key { unit: None, number: 0, line }),
+                None => sink.lose_key(BEYOND_LIMITS),
+            }
         }
     }
     Ok(())
@@ -134,7 +139,7 @@ fn with_expiring_fields<'a, 'b>(
         // Before Redis 7.4, fields have no TTLs.
         Err(error) if error.detail().is_some_and(|why| why.starts_with("unknown command")) => Vec::new(),
         Err(error) if error.code() == Some("NOPERM") => {
-            sink.remark("warning: this user may not use HPTTL, so fields with a TTL of their own become permanent");
+            sink.gap("any TTLs of fields, because this user may not use HPTTL");
             Vec::new()
         }
         ttls => ttls?,

@@ -1,17 +1,19 @@
 //! What an import reads: a file, a pipe or a Redis.
 
+use super::choices::Choices;
+use super::input::Input;
 use super::sink::{Found, Sink};
-use super::table::Columns;
+use super::table::{self, Columns};
 use super::{dotenv, files, redis_server};
 use crate::terminal::progress::Progress;
 use clap::Args;
 use daemon::Failure;
 use daemon::input::Encoding;
 use std::fs::File;
-use std::io::{self, Seek, SeekFrom};
-use std::ops::Range;
+use std::io;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -40,22 +42,29 @@ pub(super) struct SourceFlags {
     /// The input is a .env file. That is needed only if it could also be a table, and its name doesn't tell.
     #[arg(long, conflicts_with_all = ["from", "no_header"])]
     dotenv: bool,
+    #[command(flatten)]
+    pub(super) choices: Choices,
 }
 
 fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
     Encoding::for_label(name.as_bytes()).ok_or("unknown encoding; examples are windows-1252, macintosh and shift_jis")
 }
 
-pub(super) enum Source {
+pub(super) struct Source {
+    kind: Kind,
+    first_number: u64,
+    choices: Choices,
+}
+
+enum Kind {
     Redis {
         url: String,
         timeout: Duration,
     },
-    /// A pipe has no `extent`.
+    /// A pipe has no `size_bytes`. The thread of a reading locks the `input`.
     File {
-        file: File,
-        extent: Option<Range<u64>>,
-        first_number: u64,
+        input: Arc<Mutex<Input>>,
+        size_bytes: Option<u64>,
         hints: files::Hints,
     },
 }
@@ -69,55 +78,52 @@ pub(super) struct Reading {
 
 impl Source {
     pub(super) fn open(flags: SourceFlags, timeout: Duration) -> Result<Source, Failure> {
-        let SourceFlags { file, from, from_line, encoding, no_header, columns, dotenv } = flags;
+        let SourceFlags { file, from, from_line, encoding, no_header, columns, dotenv, choices } = flags;
         if let Some(url) = from {
-            return Ok(Source::Redis { url, timeout });
+            return Ok(Source { kind: Kind::Redis { url, timeout }, first_number: 0, choices });
         }
         let path = file.unwrap_or_else(|| "-".into());
-        let hints = files::Hints { encoding, no_header, columns, is_dotenv: dotenv || dotenv::is_named(&path) };
+        let (is_dotenv, is_table) = (dotenv || dotenv::is_named(&path), table::is_named(&path));
+        let hints = files::Hints { encoding, no_header, columns, is_dotenv, is_table };
         let open = || {
             let is_standard_input = path.as_os_str() == "-";
-            let mut file =
+            let file =
                 if is_standard_input { io::stdin().as_fd().try_clone_to_owned()?.into() } else { File::open(&path)? };
-            let metadata = file.metadata()?;
-            let extent = if metadata.is_file() { Some(file.stream_position()?..metadata.len()) } else { None };
-            Ok(Source::File { file, extent, first_number: from_line, hints })
+            Input::new(file)
         };
-        open().map_err(|error: io::Error| Failure::usage(format!("can't read {}: {error}", path.display())))
-    }
-
-    pub(super) fn can_be_read_twice(&self) -> bool {
-        matches!(self, Source::File { extent: Some(_), .. })
+        let (input, size_bytes) =
+            open().map_err(|error| Failure::usage(format!("can't read {}: {error}", path.display())))?;
+        let kind = Kind::File { input: Arc::new(Mutex::new(input)), size_bytes, hints };
+        Ok(Source { kind, first_number: from_line, choices })
     }
 
     pub(super) fn has_lines(&self) -> bool {
-        matches!(self, Source::File { .. })
+        matches!(self.kind, Kind::File { .. })
     }
 
     /// Reads from the beginning, on a thread of its own, because the sources block.
-    pub(super) fn read(&mut self) -> Result<Reading, Failure> {
+    pub(super) fn read(&self) -> Reading {
         let (sender, found) = mpsc::channel(WAITING_MAX);
-        match self {
-            Source::Redis { url, timeout } => {
-                let (url, timeout, sink) = (url.clone(), *timeout, Sink::new(sender, 0));
+        let sink = Sink::new(sender, self.first_number, self.choices);
+        match &self.kind {
+            Kind::Redis { url, timeout } => {
+                let (url, timeout) = (url.clone(), *timeout);
                 std::thread::spawn(move || sink.end(redis_server::read(&url, timeout, &sink)));
-                Ok(Reading { found, progress: Progress::of_keys() })
+                Reading { found, progress: Progress::of_keys() }
             }
-            Source::File { file, extent, first_number, hints } => {
-                let unreadable = |error| Failure::usage(format!("can't read the input: {error}"));
-                let (of_bytes, progress) = match extent {
-                    Some(Range { start, end }) => {
-                        file.seek(SeekFrom::Start(*start)).map_err(unreadable)?;
-                        (Progress::of_bytes(end.saturating_sub(*start)), Progress::hidden())
-                    }
+            Kind::File { input, size_bytes, hints } => {
+                let (of_bytes, progress) = match size_bytes {
+                    Some(size_bytes) => (Progress::of_bytes(*size_bytes), Progress::hidden()),
                     None => (Progress::hidden(), Progress::of_keys()),
                 };
-                let (file, hints, sink) =
-                    (file.try_clone().map_err(unreadable)?, hints.clone(), Sink::new(sender, *first_number));
+                let (input, hints) = (input.clone(), hints.clone());
                 std::thread::spawn(move || {
-                    sink.end(files::read(of_bytes.reading(file), &hints, &sink).map_err(Failure::usage));
+                    let mut input = input.lock().unwrap_or_else(PoisonError::into_inner);
+                    let rewound = input.rewind().map_err(files::unreadable);
+                    let outcome = rewound.and_then(|()| files::read(of_bytes.reading(&mut *input), &hints, &sink));
+                    sink.end(outcome.map_err(Failure::usage));
                 });
-                Ok(Reading { found, progress })
+                Reading { found, progress }
             }
         }
     }

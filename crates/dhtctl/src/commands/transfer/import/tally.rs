@@ -1,65 +1,38 @@
-//! Counts the keys of an import, and tells the user what she may not expect.
+//! Notes what an import leaves out, and tells the user what she may not expect.
 
+use super::sink::Omission;
 use crate::terminal::output::{self, counted};
-use std::collections::{BTreeMap, HashSet};
-use std::hash::BuildHasher;
+use std::collections::BTreeMap;
 
-/// Their hashes take 36 MiB.
-const REMEMBERED_KEYS_MAX: usize = 3_500_000;
-const NAMED_REPEATS_MAX: usize = 5;
 const REMARKS_MAX: usize = 50;
+const NAMED_LOSSES_MAX: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Tally {
     is_silent: bool,
     remarks: Vec<String>,
-    hashes: HashSet<u64>,
-    keys: usize,
-    repeats: usize,
-    /// The repeats that are the user's, and not those of a scan.
-    repeated_lines: usize,
-    left_out: BTreeMap<String, usize>,
+    left_out: BTreeMap<Omission, usize>,
+    gaps: Vec<String>,
 }
 
 impl Tally {
-    /// For the second reading of a file.
+    /// For the second reading of a source.
     pub(super) fn without_remarks() -> Tally {
         Tally { is_silent: true, ..Tally::default() }
-    }
-
-    /// Different keys.
-    pub(super) fn keys(&self) -> usize {
-        self.keys
-    }
-
-    pub(super) fn repeats(&self) -> usize {
-        self.repeats
     }
 
     pub(super) fn left_out(&self) -> usize {
         self.left_out.values().sum()
     }
 
-    /// `place` is such as `("line", 3)`.
-    pub(super) fn add(&mut self, key: &[u8], place: Option<(&str, u64)>) {
-        let hash = self.hashes.hasher().hash_one(key);
-        let is_new =
-            if self.keys < REMEMBERED_KEYS_MAX { self.hashes.insert(hash) } else { !self.hashes.contains(&hash) };
-        (self.keys, self.repeats) = (self.keys + usize::from(is_new), self.repeats + usize::from(!is_new));
-        if let Some((unit, number)) = place.filter(|_| !is_new) {
-            self.repeated_lines += 1;
-            if self.repeated_lines <= NAMED_REPEATS_MAX {
-                let key = output::text_bytes(key);
-                self.remark(format!(
-                    "warning: {unit} {number}: the key `{key:.80}` comes twice; the last value counts"
-                ));
-            }
-        }
+    pub(super) fn leave_out(&mut self, omission: Omission) {
+        *self.left_out.entry(omission).or_default() += 1;
     }
 
-    /// `kind` follows "left out 3 keys".
-    pub(super) fn leave_out(&mut self, kind: String) {
-        *self.left_out.entry(kind).or_default() += 1;
+    pub(super) fn note_gap(&mut self, gap: String) {
+        if self.gaps.len() < REMARKS_MAX && !self.gaps.contains(&gap) {
+            self.gaps.push(gap);
+        }
     }
 
     /// Prints each remark once.
@@ -70,17 +43,26 @@ impl Tally {
         }
     }
 
-    pub(super) fn sum_up(&self, is_complete: bool) {
-        if self.repeated_lines > NAMED_REPEATS_MAX {
-            self.note(&format!("warning: keys come again {} times in all", self.repeated_lines));
+    /// The data that would stay behind, if any would.
+    pub(super) fn losses(&self) -> Option<String> {
+        let keys = self.left_out.iter().filter_map(|(omission, count)| match omission {
+            Omission::Loss(kind) => Some(format!("{} {kind}", counted(*count, "key"))),
+            Omission::Harmless(_) => None,
+        });
+        let losses = Vec::from_iter(self.gaps.iter().cloned().chain(keys).take(NAMED_LOSSES_MAX));
+        (!losses.is_empty()).then(|| losses.join("; "))
+    }
+
+    /// After a reading that has found this many `keys`.
+    pub(super) fn sum_up(&self, keys: usize) {
+        for gap in &self.gaps {
+            self.note(&format!("left out {gap}"));
         }
-        for (kind, count) in &self.left_out {
+        for (Omission::Loss(kind) | Omission::Harmless(kind), count) in &self.left_out {
             self.note(&format!("left out {} {kind}", counted(*count, "key")));
         }
-        if is_complete && self.keys == 0 && self.left_out.is_empty() {
-            self.note(
-                "warning: the input is empty, or has no keys; if another command has made it, check that command",
-            );
+        if keys == 0 && self.left_out.is_empty() && self.gaps.is_empty() {
+            self.note("the input has no keys");
         }
     }
 

@@ -18,7 +18,7 @@ const OTHERS: [(&[u8], &str); 6] = [
     (b"BZh91AY", "compressed with bzip2; unpack it"),
     (b"REDIS00", "a dump of Redis; start a Redis with it, and use --from redis://HOST:PORT"),
 ];
-/// Enough to see the name of the first field. Less than any line of JSON has, so a slow pipe is not kept waiting.
+/// Enough to see the name of the first field.
 const SIGNIFICANT_BYTES: usize = 10;
 const HEAD_BYTES_MAX: u64 = 64 << 10;
 
@@ -29,11 +29,18 @@ pub(super) struct Hints {
     pub(super) no_header: bool,
     pub(super) columns: Columns,
     pub(super) is_dotenv: bool,
+    pub(super) is_table: bool,
 }
 
 /// # Errors
 /// One line that says what is wrong, and where.
 pub(super) fn read(source: impl Read, hints: &Hints, sink: &Sink) -> Result<(), String> {
+    read_any_format(source, hints, sink)?;
+    // Entries that `jq` has taken out of their answer end with the input.
+    sink.end_etcd_answer()
+}
+
+fn read_any_format(source: impl Read, hints: &Hints, sink: &Sink) -> Result<(), String> {
     let mut text = unpack(source, hints.encoding).map_err(unreadable)?;
     let (mut head, mut significant) = (Vec::new(), Vec::new());
     for byte in (&mut text).take(HEAD_BYTES_MAX).bytes() {
@@ -42,6 +49,10 @@ pub(super) fn read(source: impl Read, hints: &Hints, sink: &Sink) -> Result<(), 
         if significant.len() == SIGNIFICANT_BYTES {
             break;
         }
+    }
+    if significant.is_empty() && (head.len() as u64) < HEAD_BYTES_MAX {
+        // A command that fails prints nothing, and a pipe hides its exit code.
+        sink.gap("everything, because the input is empty: check the command that has made it");
     }
     let is_indented = matches!(head.trim_ascii_start(), [b'{', b'\r' | b'\n', ..]);
     let begins = |text: &str| significant.starts_with(text.as_bytes());
@@ -73,14 +84,17 @@ fn read_table_or_dotenv(text: impl Read, hints: &Hints, has_comment: bool, sink:
         likeness if hints.is_dotenv || likeness == Likeness::Certain => {
             return dotenv::read(BufReader::new(text), sink);
         }
-        Likeness::AlsoATable => sink.remark("warning: this is read as a table; if it is a .env file, give --dotenv"),
+        Likeness::AlsoATable if !hints.is_table => {
+            let why = "each line may be NAME=value, or a row of a table; give --dotenv for variables, or --no-header for a table";
+            return Err(why.to_owned());
+        }
         _ => {}
     }
     let advice = if has_comment { "; if the file is JSON, remove the comment at its top" } else { "" };
     table::read(text, hints.no_header, &hints.columns, sink).map_err(|why| why + advice)
 }
 
-fn unreadable(error: impl Display) -> String {
+pub(super) fn unreadable(error: impl Display) -> String {
     format!("can't read the input: {error}")
 }
 

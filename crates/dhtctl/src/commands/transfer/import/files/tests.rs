@@ -1,5 +1,6 @@
 //! Files of each format, as people and programs write them.
 
+use super::super::choices::{Choices, Origin, Spaces, Totals};
 use super::super::sink::Found;
 use super::*;
 use proptest::collection::vec;
@@ -9,15 +10,31 @@ use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::io::Write;
 
-/// The keys, and all remarks.
-fn read_all(source: impl Read, first_number: u64, hints: &Hints) -> Result<(Vec<KeyLine>, String), String> {
+/// The keys, and all remarks and gaps.
+type Outcome = Result<(Vec<KeyLine>, String), String>;
+
+fn read_all(source: impl Read, first_number: u64, hints: &Hints) -> Outcome {
+    read_with(source, first_number, hints, Choices::default())
+}
+
+fn keys_with(text: &str, choices: Choices) -> Result<Vec<KeyLine>, String> {
+    read_with(text.as_bytes(), 1, &Hints::default(), choices).map(|(lines, _)| lines)
+}
+
+fn assert_refused(text: &str, words: &str) {
+    let outcome = keys_from(text.as_bytes(), 1);
+    assert!(outcome.as_ref().is_err_and(|why| why.contains(words)), "{text}: {outcome:?}");
+}
+
+fn read_with(source: impl Read, first_number: u64, hints: &Hints, choices: Choices) -> Outcome {
     let (sender, mut found) = tokio::sync::mpsc::channel(1000);
-    read(source, hints, &Sink::new(sender, first_number))?;
+    read(source, hints, &Sink::new(sender, first_number, choices))?;
     let (mut lines, mut remarks) = (Vec::new(), String::new());
     while let Ok(found) = found.try_recv() {
         match found {
             Found::Key { line, .. } => lines.push(line),
             Found::Remark(remark) => remarks += &remark,
+            Found::Gap(gap) => remarks += &format!("gap: {gap}"),
             _ => {}
         }
     }
@@ -46,16 +63,14 @@ fn all_formats_are_recognised() {
         "{\n \"key\": \"n\",\n \"value\": \"Zoë\"\n}\n{\n \"key\": \"p\",\n \"value\": 8080\n}\n",
         r#"{"header":{"revision":3},"kvs":[{"key":"bg==","version":1,"value":"Wm/Dqw=="},
                 {"key":"bw==","value":"MQ==","lease":7},{"key":"cA==","value":"ODA4MA=="}],"count":3}"#,
-        r#"[{"key":"n","flags":0,"value":"Wm/Dqw=="},{"Key":"p","Flags":0,"LockIndex":0,"Value":"ODA4MA=="}]"#,
+        r#"[{"key":"n","flags":0,"value":"Wm/Dqw=="},{"key":"p","flags":0,"value":"ODA4MA==","namespace":"a"}]"#,
+        r#"[{"Key":"n","ModifyIndex":7,"Value":"Wm/Dqw=="},{"Key":"p","Flags":0,"LockIndex":0,"Value":"ODA4MA=="}]"#,
         "key,value\nn,Zoë\np,8080\n",
         "Settings, 2026;;\r\n;;\r\nNote;Value;Key\r\nx;Zoë;n\r\n;;\r\n;\"8080\";p",
         "sep=;\rkey;value\rn;Zoë\rkey;value\rp;8080\r",
-        "sep=;\r\nn;Zoë\r\np;8080\r\n",
-        "\"SEP=,\"\nn,Zoë\np,8080\n",
         "key, value\nn, Zoë\np, 8080\n",
-        "n\tZoë\np\t8080\n",
+        "Settings, 2026\nkey,value\nn,Zoë\np,8080\n",
         "\u{feff}key,value\nn,Zoë\n\u{feff}\"Key\",\"Value\"\np,8080\n",
-        "n,Zoë\n\u{feff}p,8080\n",
         "| key | value |\n|:--|--:|\n| n | Zoë |\n| p |  8080 |\n",
         "key | value\n--- | ---\nn | Zoë\np | 8080\n",
         "|key|value|\n|-|-|\n|n|Zoë|\n|p|8080|\n",
@@ -70,6 +85,11 @@ fn all_formats_are_recognised() {
         for saved in [text.as_bytes(), &utf16, &gzip(text)] {
             assert_eq!(keys_from(saved, 1), Ok(vec![line("n", "Zoë"), line("p", "8080")]), "{text}");
         }
+    }
+    for text in
+        ["sep=;\r\np;8080\r\nn;Zoë\r\n", "\"SEP=,\"\np,8080\nn,Zoë\n", "p\t8080\nn\tZoë\n", "p,8080\n\u{feff}n,Zoë\n"]
+    {
+        assert_eq!(keys_from(text.as_bytes(), 1), Ok(vec![line("p", "8080"), line("n", "Zoë")]), "{text}");
     }
     assert_eq!(keys_from(&br#"{"key":"a","value":{"x": 1}}"#[..], 1), Ok(vec![line("a", r#"{"x":1}"#)]));
 }
@@ -131,13 +151,63 @@ fn mistakes_are_refused_with_their_place() {
 }
 
 #[test]
-fn doubtful_rows_are_read_with_a_warning_or_a_flag() {
-    let (lines, remarks) = read_all(&b"key,value\na,1\nTotal:,1\n"[..], 1, &Hints::default()).unwrap();
-    assert!(lines.len() == 2 && remarks.contains("line 3 looks like a row of totals"), "{remarks}");
+fn a_first_row_that_may_be_a_header_is_refused() {
+    for first in ["sku,price", "SKU;Net price", "country\t2024", "Prices;", "name,Ann", "Price list\nsku,price/kg"] {
+        let delimiter = first.chars().find(|it| ",;\t".contains(*it)).unwrap();
+        let text = format!("{first}\n\nA-1{delimiter}4\nA-2{delimiter}5\n");
+        let next_line = first.lines().count() as u64 + 1;
+        assert_refused(&text, &format!("--from-line {next_line} to skip it, or --no-header"));
+        assert_eq!(keys_from(text.as_bytes(), next_line), Ok(vec![line("A-1", "4"), line("A-2", "5")]), "{text}");
+    }
+    assert_refused("sku,price\na,1\nsku,price\nb,2\n", "may be a header");
+    for data in
+        ["a,-1.5\nb,x", "FR,EUR\nDE,EUR", "db/host,x\ndb/user,y", "7,Ann\n8,Bob", "a,TRUE\nb,x", "a,http://x\nb,y"]
+    {
+        assert_eq!(keys_from(data.as_bytes(), 1).map(|lines| lines.len()), Ok(2), "{data}");
+    }
+}
+
+#[test]
+fn totals_are_refused_unless_a_flag_settles_them() {
+    let totals = |totals| Choices { totals: Some(totals), ..Choices::default() };
+    for last in ["Total:,1,", "TOTAL (1 item),1,", "Europe Total,=SUM(B2),", "Summe,,1", ",1,Grand total"] {
+        let text = format!("key,value,note\na,1,\n{last}\n");
+        assert_refused(&text, "--totals skip");
+        assert_eq!(keys_with(&text, totals(Totals::Skip)), Ok(vec![line("a", "1")]), "{text}");
+    }
+    assert_eq!(keys_with("key,value\ntotal,9\n", totals(Totals::Keep)), Ok(vec![line("total", "9")]));
+    let ordinary = "key,value\ntotal_users,9\nstats/total,9\nsum,on\n";
+    assert_eq!(keys_from(ordinary.as_bytes(), 1).map(|lines| lines.len()), Ok(3));
+}
+
+#[test]
+fn spaces_around_a_cell_are_refused_unless_a_flag_settles_them() {
+    let (text, spaces) = ("key,value\na , 1\n", |spaces| Choices { spaces: Some(spaces), ..Choices::default() });
+    assert_refused(text, "--spaces trim");
+    assert_refused("key,value\na,1 \n", "--spaces trim");
+    assert_eq!(keys_from(&b"key,value\n\"a \",\" 1\"\n"[..], 1), Ok(vec![line("a ", " 1")]));
+    assert_eq!(keys_with(text, spaces(Spaces::Trim)), Ok(vec![line("a", "1")]));
+    assert_eq!(keys_with(text, spaces(Spaces::Keep)), Ok(vec![line("a ", " 1")]));
+}
+
+/// Guards against keys that are dropped as titles, because the file was sorted with its header.
+#[test]
+fn a_key_above_the_header_is_refused() {
+    let text = "a,1\nkey,value\nz,2\n";
+    assert_refused(text, "line 1: it may be a title, or a key above the header; give --from-line 2");
+    assert_eq!(keys_from(text.as_bytes(), 2), Ok(vec![line("z", "2")]));
+}
+
+#[test]
+fn unusual_rows_are_read_as_they_are_meant() {
     let without_header = read_all(&b"key,value\n--,--\n"[..], 1, &Hints { no_header: true, ..Hints::default() });
     assert_eq!(without_header, Ok((vec![line("key", "value"), line("--", "--")], String::new())));
     assert_eq!(keys_from(&b"Setting,Value\na,1\n"[..], 2), Ok(vec![line("a", "1")]));
-    assert_eq!(keys_from(&b"name,Ann\nkey,secret\n"[..], 1), Ok(vec![line("name", "Ann"), line("key", "secret")]));
+    let no_header = Hints { no_header: true, ..Hints::default() };
+    assert_eq!(
+        read_all(&b"name,Ann\nkey,secret\n"[..], 1, &no_header).map(|it| it.0),
+        Ok(vec![line("name", "Ann"), line("key", "secret")])
+    );
     for pandas in ["key,value,ttl_ms\na,1,60000.0\n", r#"[{"key":"a","value":1,"ttl_ms":60000.0}]"#] {
         assert_eq!(keys_from(pandas.as_bytes(), 1).unwrap()[0].lifetime, Some(types::Lifetime::Milliseconds(60_000)));
     }
@@ -209,12 +279,13 @@ fn values_that_programs_read_differently_are_refused() {
     }
 }
 
-/// Guards against a table whose keys contain `=`, and which is now taken for something else.
 #[test]
-fn a_table_that_may_be_a_dotenv_file_stays_a_table() {
+fn a_text_that_may_be_a_table_or_variables_needs_a_flag_or_a_name() {
     let text = &b"cn=ann,1\ncn=bob,2\n"[..];
-    let (lines, remarks) = read_all(text, 1, &Hints::default()).unwrap();
-    assert!(lines == [line("cn=ann", "1"), line("cn=bob", "2")] && remarks.contains("--dotenv"), "{remarks}");
+    assert!(keys_from(text, 1).unwrap_err().contains("give --dotenv for variables, or --no-header"));
+    for hints in [Hints { no_header: true, ..Hints::default() }, Hints { is_table: true, ..Hints::default() }] {
+        assert_eq!(read_all(text, 1, &hints).unwrap().0, [line("cn=ann", "1"), line("cn=bob", "2")]);
+    }
     let (lines, _) = read_all(text, 1, &Hints { is_dotenv: true, ..Hints::default() }).unwrap();
     assert_eq!(lines, [line("cn", "ann,1"), line("cn", "bob,2")]);
 }
@@ -255,8 +326,6 @@ fn as_jq_prints(entries: &[&str]) -> [String; 5] {
 #[test]
 fn entries_of_other_stores_are_decoded_in_every_container() {
     for entry in [
-        r#"{"key":"port","flags":0,"value":"NTQzMg=="}"#,
-        r#"{"key":"port","flags":1.8446744073709552e+19,"value":"NTQzMg=="}"#,
         r#"{"LockIndex":0,"Key":"port","Flags":0,"Value":"NTQzMg==","CreateIndex":7,"ModifyIndex":7}"#,
         r#"{"Key":"port","Value":"NTQzMg==","ModifyIndex":7}"#,
         r#"{"key":"cG9ydA==","create_revision":2,"mod_revision":2,"version":1,"value":"NTQzMg=="}"#,
@@ -270,17 +339,70 @@ fn entries_of_other_stores_are_decoded_in_every_container() {
             assert!(!remarks.contains("warning"), "{text}: {remarks}");
         }
     }
-    let empty = [r#"{"key":"YQ==","mod_revision":2}"#, r#"{"Key":"a","Flags":0,"Value":null}"#];
-    for text in as_jq_prints(&empty) {
-        let (lines, remarks) = read_all(text.as_bytes(), 1, &Hints::default()).unwrap();
-        assert!(lines == vec![line("a", ""); 2] && remarks.contains("--keys-only"), "{text}: {remarks}");
+    let empty = [r#"{"key":"YQ==","mod_revision":2}"#, r#"{"Key":"a","ModifyIndex":2,"Value":null}"#];
+    for text in as_jq_prints(&[empty[0], empty[1], r#"{"key":"Yg==","mod_revision":2,"value":"MQ=="}"#]) {
+        assert_eq!(keys_from(text.as_bytes(), 1), Ok(vec![line("a", ""), line("a", ""), line("b", "1")]), "{text}");
+    }
+}
+
+fn entries_of(origin: Origin) -> Choices {
+    Choices { entries: Some(origin), ..Choices::default() }
+}
+
+#[test]
+fn flags_alone_mean_consul_only_in_its_whole_export() {
+    let entry = r#"{"key":"port","flags":1.8446744073709552e+19,"value":"NTQzMg=="}"#;
+    let [lines, indented, export, sorted_lines, sorted_array] = as_jq_prints(&[entry]);
+    assert_eq!(keys_from(export.as_bytes(), 1), Ok(vec![line("port", "5432")]));
+    assert_eq!(keys_with(&export, entries_of(Origin::Plain)), Ok(vec![line("port", "NTQzMg==")]));
+    let with_more = r#"[{"key":"port","flags":0,"value":"NTQzMg==","owner":"ann"}]"#.to_owned();
+    for text in [lines, indented, sorted_lines, sorted_array, with_more] {
+        assert_refused(&text, "give --entries consul to decode base64, or --entries plain");
+        assert_eq!(keys_with(&text, entries_of(Origin::Consul)), Ok(vec![line("port", "5432")]), "{text}");
+        assert_eq!(keys_with(&text, entries_of(Origin::Plain)), Ok(vec![line("port", "NTQzMg==")]), "{text}");
+    }
+    let own = r#"{"key":"mode","value":"fast"}"#;
+    assert_refused(&format!("[{entry},{own}]"), "entry 2 differs");
+    assert_refused(&format!("[{own},{entry}]"), "entry 2: only `flags`");
+}
+
+/// Guards against the output of `--keys-only`, which would empty the values that exist.
+#[test]
+fn an_input_without_any_value_is_refused() {
+    let (bare, full) = (r#"{"key":"YQ==","mod_revision":2}"#, r#"{"key":"Yg==","mod_revision":2,"value":"MQ=="}"#);
+    let answer = |entry: &str| format!(r#"{{"header":{{}},"kvs":[{entry}],"count":1}}"#);
+    for text in as_jq_prints(&[bare]).into_iter().chain([answer(bare)]) {
+        assert_refused(&text, "without --keys-only, or give --empty-values");
+        assert_eq!(keys_with(&text, Choices { empty_values: true, ..Choices::default() }), Ok(vec![line("a", "")]));
+    }
+    assert_refused(&(answer(bare) + &answer(full)), "--keys-only");
+    assert_refused("key,value,note\na,,x\nb,,y\n", "--empty-values");
+    assert_eq!(keys_from(&b"key,value\na,\nb,1\n"[..], 1), Ok(vec![line("a", ""), line("b", "1")]));
+}
+
+#[test]
+fn an_input_that_lacks_data_has_a_gap() {
+    let page = |count: u64| {
+        let entry = r#"{"key":"YQ==","value":"MQ=="}"#;
+        format!(r#"{{"header":{{}},"kvs":[{entry}],"more":{},"count":{count}}}"#, count > 1)
+    };
+    for (text, has_gap) in [
+        (page(2), true),
+        (page(3) + &page(1), true),
+        (" \n".to_owned(), true),
+        (page(1), false),
+        (page(3) + &page(2) + &page(1), false),
+        ("[]".to_owned(), false),
+    ] {
+        let (_, remarks) = read_all(text.as_bytes(), 1, &Hints::default()).unwrap();
+        assert_eq!(remarks.contains("gap: "), has_gap, "{text}");
     }
 }
 
 #[test]
 fn a_marked_entry_that_is_not_encoded_is_refused() {
     for (entry, expected) in [
-        (r#"{"key":"host","flags":0,"value":"db.internal"}"#, "`flags` like an entry of Consul, but its value"),
+        (r#"{"key":"host","LockIndex":0,"value":"db.internal"}"#, "`LockIndex` like an entry of Consul, but its value"),
         (r#"{"key":"app/x","mod_revision":2,"value":"MQ=="}"#, "`mod_revision` like an entry of etcd, but its key"),
         (r#"{"key":"YQ==","mod_revision":2,"value":[1]}"#, "its value is not base64"),
         (r#"{"key":"a","flags":0}"#, "it has no value"),
@@ -296,9 +418,9 @@ fn a_marked_entry_that_is_not_encoded_is_refused() {
 fn other_fields_cause_a_warning_and_never_change_the_format() {
     for entry in [
         r#"{"key":"port","value":"5432","ttl":60,"flags":["beta"]}"#,
-        r#"{"key":"port","value":"5432","ttl":60,"flags":null,"version":3,"revision":4}"#,
+        r#"{"key":"port","value":"5432","ttl":60,"flags":"none","version":3,"revision":4}"#,
         r#"{"key":"port","value":5432,"ttl":60,"flags":0}"#,
-        r#"{"key":"port","value":"NTQzMg==","ttl":60,"flags":0,"owner":"ann"}"#,
+        r#"{"key":"port","value":"NTQzMg==","ttl":60,"ModifyIndex":7,"owner":"ann"}"#,
         r#"{"key":"cG9ydA==","value":"NTQzMg==","ttl_ms":60000,"mod_revision":2,"owner":"ann"}"#,
     ] {
         for text in as_jq_prints(&[entry]) {
@@ -310,12 +432,12 @@ fn other_fields_cause_a_warning_and_never_change_the_format() {
 }
 
 #[test]
-fn a_mark_without_a_number_is_named_if_the_value_may_be_encoded() {
-    for (value, is_named) in [("NTQzMg==", true), ("db.internal", false)] {
-        let text = format!(r#"{{"key":"a","flags":null,"value":"{value}"}}"#);
-        let (lines, remarks) = read_all(text.as_bytes(), 1, &Hints::default()).unwrap();
-        assert_eq!((lines, remarks.contains("`flags` is not a number")), (vec![line("a", value)], is_named));
-    }
+fn a_mark_that_is_null_is_refused_if_the_value_may_be_encoded() {
+    assert_refused(r#"{"key":"a","flags":null,"value":"NTQzMg=="}"#, "--entries consul");
+    let text = r#"{"key":"YQ==","mod_revision":null,"value":"MQ=="}"#;
+    assert_refused(text, "--entries etcd");
+    assert_eq!(keys_with(text, entries_of(Origin::Etcd)), Ok(vec![line("a", "1")]));
+    assert_eq!(keys_from(&br#"{"key":"a","flags":null,"value":"db.local"}"#[..], 1), Ok(vec![line("a", "db.local")]));
 }
 
 #[test]
@@ -341,6 +463,7 @@ proptest! {
         table.write_record(["key", "value"]).unwrap();
         rows.iter().for_each(|(key, value)| table.write_record([key, value]).unwrap());
         let lines = rows.into_iter().map(|(key, value)| line(key, value)).collect();
-        prop_assert_eq!(keys_from(&table.into_inner().unwrap()[..], 1), Ok(lines));
+        let text = String::from_utf8(table.into_inner().unwrap()).unwrap();
+        prop_assert_eq!(keys_with(&text, Choices { spaces: Some(Spaces::Keep), empty_values: true, ..Choices::default() }), Ok(lines));
     }
 }

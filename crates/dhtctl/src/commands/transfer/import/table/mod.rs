@@ -1,19 +1,23 @@
 //! CSV, TSV and the tables of Markdown, as spreadsheets save them and people type them.
 //!
 //! The row that names the [columns](Columns) of the keys and values also tells the delimiter. Without such a row, exactly one delimiter must
-//! give two columns, and the first row must not look like a header: its second column may hold anything but values.
+//! give two columns, and the first row must show that it is no header. A row in [doubt](doubts) is refused, unless a flag settles it.
 
 mod columns;
+mod doubts;
 mod rows;
 
 pub(super) use columns::Columns;
 
+use super::choices::{Spaces, Totals};
 use super::sink::{Found, NOT_UTF8, Sink};
 use bytes::Bytes;
 use columns::word;
+use doubts::LABEL_BYTES_MAX;
 use restore::key_lines::{KeyLine, milliseconds};
 use rows::{Row, Rows};
 use std::io::Read;
+use std::path::Path;
 
 pub(super) const DELIMITERS: [u8; 4] = *b"\t;,|";
 /// How much is looked at to find the layout.
@@ -23,14 +27,16 @@ const HEAD_ROWS: usize = 30;
 const TITLE_ROWS: usize = 3;
 /// A row that has only such cells is probably a header.
 const USUAL_COLUMNS: [&str; 9] = ["key", "name", "value", "ttl", "ttl_ms", "description", "comment", "note", "notes"];
-const TOTALS: [&str; 5] = ["total", "totals", "subtotal", "grand_total", "sum"];
-/// A cell that is longer is none of these words.
-const WORD_BYTES_MAX: usize = 40;
 const UNKNOWN_LAYOUT: &str = "the format is not recognised; if it is a table, add a row that names the columns key and value, or \
                               choose its columns with --key-column and --value-column; dhtctl import --help lists all formats";
 
 /// The first rows, as each delimiter splits them.
 type Tables = [(u8, Vec<Row>); DELIMITERS.len()];
+
+/// Whether the file is called `prices.csv` or `prices.tsv`.
+pub(super) fn is_named(path: &Path) -> bool {
+    path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("csv") || ending.eq_ignore_ascii_case("tsv"))
+}
 
 pub(super) fn read(text: impl Read, no_header: bool, columns: &Columns, sink: &Sink) -> Result<(), String> {
     let (head, text) =
@@ -56,17 +62,18 @@ pub(super) fn read(text: impl Read, no_header: bool, columns: &Columns, sink: &S
         } else if layout.has_header && is_rule(&row, layout.delimiter, follows_header) {
             is_drawn = layout.delimiter == b'|';
         } else if row.line < layout.first_line {
-            sink.remark(format!("line {} is skipped as a title", row.line));
+            layout.skip_title(&row, sink)?;
         } else if layout.has_header && is_usual_header(&row, &layout.names) {
             let why = "it looks like the header of another table; import each table by itself";
             sink.key("line", row.line, Err(why.to_owned()))?;
+        } else if sink.choices.totals != Some(Totals::Keep) && layout.may_be_totals(&row) {
+            skip_totals(&row, sink)?;
         } else {
-            let line = layout.key_line(&row, is_drawn);
-            line.iter().filter(|_| !sink.skips(row.line)).for_each(|line| warn_about_key(&line.key, row.line, sink));
-            sink.key("line", row.line, line)?;
+            sink.note_value(layout.cell(&row, layout.columns.value()));
+            sink.key("line", row.line, layout.key_line(&row, is_drawn, sink.choices.spaces))?;
         }
     }
-    Ok(())
+    sink.refuse_only_empty_values("check the column of the values")
 }
 
 /// Excel takes a first line such as `sep=;` for the name of the delimiter.
@@ -87,18 +94,19 @@ fn follow_declaration(tables: &mut Tables, declared: u8) {
     }
 }
 
-fn warn_about_key(key: &[u8], line: u64, sink: &Sink) {
-    if String::from_utf8_lossy(key).trim().len() != key.len() {
-        sink.remark("warning: some keys begin or end with spaces, which are kept");
+fn skip_totals(row: &Row, sink: &Sink) -> Result<(), String> {
+    if sink.choices.totals == Some(Totals::Skip) {
+        sink.remark(format!("line {} is skipped as totals", row.line));
+        return Ok(());
     }
-    if key.len() <= WORD_BYTES_MAX && TOTALS.contains(&word(key).as_str()) {
-        sink.remark(format!("warning: line {line} looks like a row of totals, but is imported as a key"));
-    }
+    let why =
+        format!("`{:.80}` may be a row of totals; give --totals skip, or --totals keep if it is a key", row.text());
+    sink.key("line", row.line, Err(why))
 }
 
 /// Whether the row names a key column and another one, and has only usual names or those of this table.
 fn is_usual_header(row: &Row, own_names: &[String]) -> bool {
-    let is_key = |cell: &[u8]| cell.len() <= WORD_BYTES_MAX && ["key", "name"].contains(&word(cell).as_str());
+    let is_key = |cell: &[u8]| cell.len() <= LABEL_BYTES_MAX && ["key", "name"].contains(&word(cell).as_str());
     if !row.cells.iter().any(is_key) {
         return false;
     }
@@ -150,15 +158,41 @@ impl Layout {
         }
         tables.iter().try_for_each(|(delimiter, rows)| refuse_incomplete_header(*delimiter, rows, sink))?;
         let layout = Layout::of_two_columns(tables)?;
-        if !sink.skips(layout.first_line) {
-            sink.remark(format!(
-                "warning: no row names the columns key and value, so the keys begin in line {}; --from-line {} skips it, and \
-                 --no-header confirms it",
-                layout.first_line,
-                layout.first_line + 1
-            ));
+        let table = tables.iter().find(|(delimiter, _)| *delimiter == layout.delimiter).map_or(&[][..], |it| &it.1);
+        match &table[table.partition_point(|row| row.line < layout.first_line)..] {
+            [first, later @ ..] if !sink.skips(first.line) && doubts::may_be_header(first, later) => Err(format!(
+                "line {} may be a header or a title: `{:.80}`; give --from-line {} to skip it, or --no-header if it is data",
+                first.line,
+                first.text(),
+                first.line + 1
+            )),
+            _ => Ok(layout),
         }
-        Ok(layout)
+    }
+
+    /// The cell in the column with this name. It is empty if the row is too short.
+    fn cell<'a>(&self, row: &'a Row, name: &str) -> &'a [u8] {
+        self.column(name).and_then(|at| row.cells.get(at)).unwrap_or_default()
+    }
+
+    fn may_be_totals(&self, row: &Row) -> bool {
+        doubts::may_be_totals(row, self.cell(row, self.columns.key()), self.cell(row, self.columns.value()))
+    }
+
+    /// Sorting a file can put keys above its header.
+    fn skip_title(&self, row: &Row, sink: &Sink) -> Result<(), String> {
+        let is_filled = |name| !self.cell(row, name).trim_ascii().is_empty();
+        // As in `Prices, March`.
+        let is_prose = !self.is_padded && row.cells.iter().skip(1).any(|cell| cell.starts_with(b" "));
+        if is_filled(self.columns.key()) && is_filled(self.columns.value()) && !is_prose {
+            let why = format!(
+                "it may be a title, or a key above the header; give --from-line {} to skip it, or move the header up",
+                self.first_line
+            );
+            return sink.key("line", row.line, Err(why));
+        }
+        sink.remark(format!("line {} is skipped as a title", row.line));
+        Ok(())
     }
 
     fn of_header(delimiter: u8, row: &Row, columns: &Columns) -> Option<Layout> {
@@ -200,7 +234,7 @@ impl Layout {
         key.is_some_and(|key| key == self.columns.key() || key == "name") && self.columns.names(row) == self.names
     }
 
-    fn key_line(&self, row: &Row, is_drawn: bool) -> Result<KeyLine, String> {
+    fn key_line(&self, row: &Row, is_drawn: bool, spaces: Option<Spaces>) -> Result<KeyLine, String> {
         if row.cells.iter().skip(self.names.len()).any(|cell| !cell.trim_ascii().is_empty()) {
             let delimiter = char::from(self.delimiter);
             return Err(format!(
@@ -209,11 +243,11 @@ impl Layout {
         }
         let is_quoted_late =
             |cell: &[u8]| self.is_padded && cell.starts_with(b" \"") || cell.starts_with("\u{feff}\"".as_bytes());
-        if !row.is_well_quoted || row.cells.iter().any(is_quoted_late) {
+        let Some(quoting) = row.quoting.as_ref().filter(|_| !row.cells.iter().any(is_quoted_late)) else {
             return Err(
                 "a quote is not closed, or is not at the edge of its cell; write a quote in a cell as \"\"".to_owned()
             );
-        }
+        };
         let cell = |name| {
             let Some((at, cell)) = self.column(name).and_then(|at| Some((at, row.cells.get(at)?))) else {
                 return Ok(None);
@@ -221,7 +255,8 @@ impl Layout {
             let text = std::str::from_utf8(cell).map_err(|_| NOT_UTF8)?;
             // Files that were joined have several byte order marks.
             let text = text.strip_prefix('\u{feff}').filter(|_| at == 0).unwrap_or(text);
-            let text = if self.is_padded || is_drawn { text.trim() } else { text };
+            let trims = spaces.map_or(self.is_padded || is_drawn, |spaces| spaces == Spaces::Trim);
+            let text = if trims { text.trim() } else { text };
             let is_marked = |mark: &str| text.strip_prefix(mark).is_some_and(|rest| rest.ends_with(mark));
             match is_drawn && (is_marked("`") || is_marked("**") || text.ends_with('\\')) {
                 true => Err("a cell has Markdown's marks or escapes; remove them, or save the table as CSV"),
@@ -240,7 +275,15 @@ impl Layout {
         };
         let ttl_ms = ttl_ms.map_err(|why| format!("the TTL is not understood: {why}"))?;
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-        KeyLine::new(bytes(cell(key)?.unwrap_or("")), cell(value)?.map(bytes), ttl_ms, 0)
+        let data = |name| match cell(name)? {
+            Some(text)
+                if spaces.is_none() && text.trim() != text && !self.column(name).is_some_and(|at| quoting[at]) =>
+            {
+                Err(format!("`{text:.80}` begins or ends with a space; give --spaces trim or --spaces keep"))
+            }
+            text => Ok(text.map(bytes)),
+        };
+        KeyLine::new(data(key)?.unwrap_or_default(), data(value)?, ttl_ms, 0)
     }
 }
 

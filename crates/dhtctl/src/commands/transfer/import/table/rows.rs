@@ -9,7 +9,8 @@ pub(super) struct Row {
     /// Where it begins.
     pub(super) line: u64,
     pub(super) cells: ByteRecord,
-    pub(super) is_well_quoted: bool,
+    /// For each cell, whether it is in quotes. `None` if a quote is misplaced.
+    pub(super) quoting: Option<Vec<bool>>,
 }
 
 impl Row {
@@ -45,7 +46,7 @@ impl<R: Read> Rows<R> {
             let line = self.count_lines(empty_lines);
             self.count_lines(text);
             if !cells.as_slice().trim_ascii().is_empty() {
-                return Ok(Some(Row { line, is_well_quoted: is_well_quoted(text, &cells), cells }));
+                return Ok(Some(Row { line, quoting: quoting(text, &cells), cells }));
             }
         }
     }
@@ -60,16 +61,18 @@ impl<R: Read> Rows<R> {
     }
 }
 
-/// Whether the cells would be written as this text. The library accepts any quotes, so one that is not closed would silently
+/// Which cells are in quotes, if they would be written as this text. The library accepts any quotes, so one that is not closed would silently
 /// swallow the next rows.
-fn is_well_quoted(mut text: &[u8], cells: &ByteRecord) -> bool {
-    cells.iter().all(|cell| {
+fn quoting(mut text: &[u8], cells: &ByteRecord) -> Option<Vec<bool>> {
+    let is_quoted = |cell: &[u8]| {
         let quoted =
             || [b"\"", &cell.split(|byte| *byte == b'"').collect::<Vec<_>>().join(&b"\"\""[..])[..], b"\""].concat();
-        let rest = if text.starts_with(b"\"") { text.strip_prefix(&quoted()[..]) } else { text.strip_prefix(cell) };
-        text = rest.and_then(|rest| rest.get(1..)).unwrap_or_default();
-        rest.is_some()
-    })
+        let has_quote = text.starts_with(b"\"");
+        let rest = if has_quote { text.strip_prefix(&quoted()[..]) } else { text.strip_prefix(cell) }?;
+        text = rest.get(1..).unwrap_or_default();
+        Some(has_quote)
+    };
+    cells.iter().map(is_quoted).collect()
 }
 
 /// Keeps what was read until its row is complete.
