@@ -191,21 +191,59 @@ async fn the_parts_of_a_merge_dont_change_the_order_of_timelines() {
 async fn an_outage_does_not_pass_for_a_corrected_clock() {
     let (before, behind) = (point(1, 10_180, 180, 0), point(2, 10_091, 181, 90));
     let archive = Archive::of(&[before, behind, point(3, 10_182, 182, 90), point(4, 10_300, 260, 90)]);
-    assert_names(archive.choose(Some(10_183)).await, &[10_180, 10_182]);
+    for wanted_s in [10_183, 10_195] {
+        assert_names(archive.choose(Some(wanted_s)).await, &[10_180, 10_182]);
+    }
 }
 
 /// Either the clock was 10 s ahead for the second point. Or no archiver ran for a while, and then it was behind for the third.
 #[tokio::test]
-async fn a_choice_that_may_rest_on_a_wrong_clock_names_its_rival() {
+async fn a_point_just_before_an_outage_is_named_beside_a_later_one() {
     let points =
         [point(1, 10_100, 100, 0), point(2, 10_111, 101, 0), point(3, 10_102, 102, 10), point(4, 10_300, 200, 10)];
-    let reader = Archive::of(&points).reader().await;
-    let chosen = reader.choose(Some(10_103_000)).await.unwrap();
-    assert_eq!(chosen.point.time_ms, 10_102_000);
-    assert!(matches!(&chosen.warnings[..], [only] if only.contains(&time_text(10_100_000))), "{:?}", chosen.warnings);
-    for beyond_doubt_ms in [10_102_000, 10_301_000] {
-        assert_eq!(reader.choose(Some(beyond_doubt_ms)).await.unwrap().warnings, [""; 0]);
+    let archive = Archive::of(&points);
+    assert_names(archive.choose(Some(10_103)).await, &[10_100, 10_102]);
+    for beyond_doubt_ms in [10_100_000, 10_102_000, 10_301_000] {
+        assert_eq!(archive.reader().await.choose(Some(beyond_doubt_ms)).await.unwrap().warnings, [""; 0]);
     }
+}
+
+/// No archiver runs for 20 s. Later the clock falls back by 20 s, and stays behind.
+#[tokio::test]
+async fn the_newest_point_does_not_decide_between_two_passes() {
+    let story = |writes: [u64; 5]| {
+        let dates = [(10_000, 100, 0), (10_025, 105, 0), (10_030, 110, 0), (10_015, 115, 20), (10_026, 126, 20)];
+        let points =
+            writes.into_iter().zip(dates).map(|(writes, (time, uptime, back))| point(writes, time, uptime, back));
+        Archive::of(&Vec::from_iter(points))
+    };
+    assert_names(story([1, 2, 3, 4, 5]).choose(Some(10_027)).await, &[10_025, 10_026]);
+    assert_eq!(story([1, 2, 2, 2, 2]).choose(Some(10_027)).await, Ok(10_026), "both have the same keys");
+}
+
+/// The clock is two days ahead for a moment, so it shows the wanted time only once.
+#[tokio::test]
+async fn a_pass_that_jumps_over_the_wanted_time_gives_way() {
+    let (ahead, corrected) = (point(2, 182_805, 105, 0), point(3, 10_030, 130, 172_800));
+    let reader = Archive::of(&[point(1, 10_000, 100, 0), ahead, corrected]).reader().await;
+    let chosen = reader.choose(Some(10_031_000)).await.unwrap();
+    assert_eq!(chosen.point.time_ms, 10_030_000);
+    assert!(matches!(&chosen.warnings[..], [only] if only.contains(&time_text(10_000_000))), "{:?}", chosen.warnings);
+}
+
+/// The original stops writing, and its clone goes on.
+#[tokio::test]
+async fn a_point_that_may_be_a_clones_needs_its_exact_date() {
+    let at = |time_s: u64| point(time_s, time_s, time_s - 9_900, 0);
+    let original = [10_000, 10_020, 10_080].map(at);
+    let clone = [10_010, 10_070, 10_090, 10_400].map(|time_s| of_history(2, at(time_s)));
+    let mut archive = Archive::of(&original);
+    archive.add_session(original.first(), &clone);
+    for wanted_s in [None, Some(10_401)] {
+        assert_names(archive.choose(wanted_s).await, &[10_400, 10_010]);
+    }
+    assert_eq!(archive.choose(Some(10_400)).await, Ok(10_400));
+    assert_eq!(archive.choose(Some(10_001)).await, Ok(10_000));
 }
 
 /// Two sessions don't see each other's points, and a clock that was ahead has raised the stamps of one. Their points alternate.
@@ -247,5 +285,5 @@ async fn alternating_stamps_hide_no_clock_that_was_set_back() {
     let mut archive = Archive::of(&common);
     archive.add_session(common.last(), &ahead);
     archive.add_session(common.last(), &corrected);
-    assert_eq!(archive.choose(Some(10_056)).await, Ok(10_050));
+    assert_names(archive.choose(Some(10_056)).await, &[10_055, 10_050]);
 }

@@ -2,6 +2,9 @@
 
 use crate::moment::{CLOCKS_AGREE_MS, Moment, time_text};
 
+/// A point that is this close before the wanted time may be the one, whatever follows it.
+const CLOSE_MS: u64 = 10_000;
+
 /// The point that a time of day means.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Choice {
@@ -20,13 +23,33 @@ pub fn choose(moments: &[Moment], wanted_ms: u64) -> Result<Choice, String> {
     let Some(latest_ms) = matching.iter().map(|moment| moment.time_ms).max() else {
         return Err(format!("the backup has no point for {}; {}", time_text(wanted_ms), nearest(moments, wanted_ms)));
     };
-    let passes = passes(moments, wanted_ms).len();
+    let passes = passes(moments, wanted_ms);
     // P45 (a restore can be finished): the exact time of a point always means that point.
-    if passes == 1 || latest_ms == wanted_ms {
+    if passes.len() == 1 || latest_ms == wanted_ms {
         return Ok(Choice { time_ms: latest_ms, misdated_ms: Vec::new() });
     }
     let newest = moments[moments.len() - 1];
-    choose_among_clock_settings(&matching, newest).map_err(|candidates| ambiguous(wanted_ms, &candidates))
+    let mut candidates = choose_among_clock_settings(&matching, newest);
+    // The newest point may have a wrong date too, so it can't rule out a pass in which the clock has shown the wanted time.
+    candidates.extend(ends_of(&passes).into_iter().filter(|end| reaches(*end, wanted_ms, moments)));
+    candidates.sort();
+    candidates.dedup();
+    let [chosen] = candidates[..] else { return Err(ambiguous(wanted_ms, &candidates)) };
+    let contradicts = |other: &Moment| !chosen.min(*other).is_consistent_with(chosen.max(*other));
+    let misdated_ms = last_of_each_setting(&matching).into_iter().filter(contradicts).map(|it| it.time_ms).collect();
+    Ok(Choice { time_ms: chosen.time_ms, misdated_ms })
+}
+
+/// Whether the wall clock that has dated this point may have shown the wanted time before the next point was made. It has not if it
+/// jumped before that.
+fn reaches(moment: Moment, wanted_ms: u64, moments: &[Moment]) -> bool {
+    let Some(next) = moments.iter().find(|next| **next > moment) else { return true };
+    wanted_ms - moment.time_ms <= next.uptime_ms.saturating_sub(moment.uptime_ms).max(CLOSE_MS)
+}
+
+/// The last point of each pass.
+pub(super) fn ends_of(passes: &[Vec<Moment>]) -> Vec<Moment> {
+    passes.iter().filter_map(|pass| pass.last().copied()).collect()
 }
 
 pub(super) fn matching(moments: &[Moment], wanted_ms: u64) -> Vec<Moment> {
@@ -41,26 +64,25 @@ pub(super) fn passes(moments: &[Moment], wanted_ms: u64) -> Vec<Vec<Moment>> {
     moments.chunk_by(goes_forward).map(|run| matching(run, wanted_ms)).filter(|pass| !pass.is_empty()).collect()
 }
 
-/// Chooses among the matching points of several passes. The error has the points that may be right.
-fn choose_among_clock_settings(matching: &[Moment], newest: Moment) -> Result<Choice, Vec<Moment>> {
-    // Each setting of the wall clock has one candidate: its last point.
+/// Each setting of the wall clock has one candidate: its last matching point.
+fn last_of_each_setting(matching: &[Moment]) -> Vec<Moment> {
     let by_setting = matching.chunk_by(|before, after| before.shares_clock_setting_with(*after));
-    let candidates = Vec::from_iter(by_setting.filter_map(|moments| moments.last().copied()));
+    by_setting.filter_map(|moments| moments.last().copied()).collect()
+}
 
-    // The date of the newest point is trusted. A candidate that is not consistent with it was dated ahead.
+/// The matching points that may be right if the newest point has the true date. There is at least one.
+fn choose_among_clock_settings(matching: &[Moment], newest: Moment) -> Vec<Moment> {
+    let candidates = last_of_each_setting(matching);
+
+    // A candidate that is not consistent with the newest point was dated ahead.
     let mut plausible = Vec::from_iter(candidates.iter().copied().filter(|moment| moment.is_consistent_with(newest)));
     if plausible.is_empty() {
-        plausible.clone_from(&candidates);
+        plausible = candidates;
     }
 
     // If the dates of two candidates can both be right, the later candidate wins.
     let is_beaten = |moment: &Moment| plausible.iter().any(|later| later > moment && moment.is_consistent_with(*later));
-    let best = Vec::from_iter(plausible.iter().copied().filter(|moment| !is_beaten(moment)));
-    let [chosen] = best[..] else { return Err(best) };
-
-    let contradicts = |other: &&Moment| !chosen.min(**other).is_consistent_with(chosen.max(**other));
-    let misdated_ms = candidates.iter().filter(contradicts).map(|moment| moment.time_ms).collect();
-    Ok(Choice { time_ms: chosen.time_ms, misdated_ms })
+    plausible.iter().copied().filter(|moment| !is_beaten(moment)).collect()
 }
 
 /// Refuses a chosen point whose wall clock may have been behind. `moments` must be sorted.
@@ -145,17 +167,20 @@ mod tests {
 
     /// The example in the [explanation](super::super).
     #[test]
-    fn the_second_pass_wins_if_the_newest_point_confirms_it() {
+    fn the_newest_point_rules_out_only_a_pass_that_ends_too_early() {
         let at = |minutes: u64, uptime: u64, set_back: u64| moment(36_000 + 60 * minutes, 60 * uptime, 60 * set_back);
         let moments = [at(0, 0, 0), at(4, 1, 0), at(5, 2, 0), at(3, 3, 3), moment(36_270, 270, 180), at(6, 6, 3)];
-        let choice = choose(&moments, 36_290_000).unwrap();
-        assert_eq!(choice, Choice { time_ms: 36_270_000, misdated_ms: vec![36_240_000] });
+        let error = choose(&moments, 36_290_000).unwrap_err();
+        assert!(error.contains(&format!("{}, {}", time_text(36_240_000), time_text(36_270_000))), "{error}");
+        assert_eq!(choose(&moments, 36_380_000), Ok(Choice { time_ms: 36_360_000, misdated_ms: vec![36_300_000] }));
     }
 
     #[test]
-    fn points_that_were_dated_ahead_give_way() {
-        let choice = choose(&moments(303), 10_655_000).unwrap();
-        assert_eq!(choice, Choice { time_ms: 10_650_000, misdated_ms: vec![10_653_000] });
+    fn points_that_were_dated_ahead_give_way_only_after_their_end() {
+        let error = choose(&moments(303), 10_655_000).unwrap_err();
+        assert!(error.contains(&format!("{}, {}", time_text(10_653_000), time_text(10_650_000))), "{error}");
+        let choice = choose(&moments(303), 10_715_000).unwrap();
+        assert_eq!(choice, Choice { time_ms: 10_710_000, misdated_ms: vec![10_693_000] });
         assert_eq!(choose(&moments(303), 10_653_000).unwrap().time_ms, 10_653_000);
     }
 

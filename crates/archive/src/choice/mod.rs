@@ -18,8 +18,10 @@
 //! | E | 10:04:30 | 10:04:30 | 10:07:30 | 0:04:30 | 10:00 |
 //! | F | 10:06 | 10:06 | 10:09 | 0:06 | 10:00 |
 //!
-//! The operator asks for 10:04:50. The dates cross that time twice, after B and after E. Each crossing is a *pass*. The date of the
-//! newest point, F, is trusted. The clock was set back between B and F, so B's date was ahead. E is chosen, with a warning about B.
+//! The operator asks for 10:04:50. The dates cross that time twice, after B and after E. Each crossing is a *pass*. The same archive
+//! arises if B and C are right, no archiver ran before B, and the clock has been behind since D. So the error names B and E.
+//!
+//! For 10:06:20, C and F match. But the clock was set back before it could show that time in C's pass. So F is chosen.
 //!
 //! # The steps
 //!
@@ -27,7 +29,7 @@
 //!    packs from an archiver that was starting, and the clock was set back too. Then the positions of the partitions give it, among the
 //!    points of one *timeline*: those of a cluster that was neither cloned nor put back from a cold copy between them.
 //! 2. **Choose by the dates** ([`dates`]), as in the example. If two points may both have the true date, the operator chooses.
-//! 3. **Look for a second cluster** ([`overlap`]). If a clone has a point for the same time, the operator chooses.
+//! 3. **Look for a second cluster** ([`overlap`]). If the point may be a clone's, the operator chooses.
 //! 4. **Look for lost packs** ([`lost_packs`]). If one may have held a better point, the operator must confirm the chosen one.
 //!
 //! The exact date of a point always means that point (P45). So the operator answers each error by giving one of its dates to `--at`.
@@ -44,6 +46,7 @@ use crate::block::{Chain, Point};
 use crate::error::Error;
 use crate::moment::{Moment, RECENT_UPTIME_MS, time_text};
 use crate::reader::Reader;
+use dates::ends_of;
 use order::Timeline;
 use overlap::describe;
 
@@ -74,7 +77,15 @@ impl Reader {
                     "two clusters with the same ID have written to it, so it has two points for that time: {both}; give one of these to --at"
                 )));
             }
-            if both.is_some() || (overlap.proves_two_clusters() && overlap.affects(point.chain, point.moment())) {
+            let is_affected = overlap.proves_two_clusters() && overlap.affects(point.chain, point.moment());
+            if is_affected && !is_exact {
+                return Err(Error::Usage(format!(
+                    "{}, so the point {} may be the clone's; if it is of the right cluster, give it to --at",
+                    overlap.text(),
+                    describe(point.moment(), self.history().first_moment(point.chain).unwrap_or(point.moment()))
+                )));
+            }
+            if both.is_some() || is_affected {
                 warnings.push(format!("{}; make sure that this point is of the right one", overlap.text()));
             }
         }
@@ -176,11 +187,6 @@ impl Reader {
     }
 }
 
-/// The last point of each pass.
-fn ends_of(passes: &[Vec<Moment>]) -> Vec<Moment> {
-    passes.iter().filter_map(|pass| pass.last().copied()).collect()
-}
-
 /// Two passes that end with the same keys leave nothing to choose. Only the one that ends with the later date stays.
 fn drop_repeated_passes(moments: &mut Vec<Moment>, wanted_ms: u64, timelines: &[Timeline]) {
     let passes = dates::passes(moments, wanted_ms);
@@ -193,7 +199,7 @@ fn drop_repeated_passes(moments: &mut Vec<Moment>, wanted_ms: u64, timelines: &[
 }
 
 /// The last point of an earlier pass, if nothing shows that its date is wrong. The later pass has won, because the clock seems to have
-/// been ahead between the two. But a clock that is behind by the length of an outage leaves the same traces.
+/// jumped over the wanted time in the earlier one. But an outage leaves the same traces, if the clock then falls back as far.
 fn rival_of(choice: &Choice, moments: &[Moment], wanted_ms: u64) -> Option<u64> {
     let passes = dates::passes(moments, wanted_ms);
     let chosen = passes.iter().position(|pass| pass.iter().any(|moment| moment.time_ms == choice.time_ms))?;
