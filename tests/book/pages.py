@@ -109,7 +109,7 @@ def backups(reader):
     # A source that stalls, and a reader who presses Ctrl-C.
     stalls = "(head -n 200 keys.jsonl; sleep 5)"
     reader.type(f"{stalls} | dhtctl import --timeout 3s", "imported 200 keys")
-    reader.type(f"{stalls} | timeout --preserve-status -s INT 4 dhtctl import", "--from-line 201", code=4)
+    reader.type(f"{stalls} | timeout --preserve-status -s INT 4 dhtctl import", "nothing was imported", code=4)
     # A backup that can't be complete must fail, and must not pass the check.
     machines.on([2, 3], "systemctl kill storaged")
     reader.type("timeout 60 dhtctl backup broken --timeout 2s", code=3)
@@ -125,7 +125,8 @@ def backups(reader):
     # Into a plain cluster.
     machines.destroy(ALL)
     reader.type("unset DHT_IDENTITY_DIR\ndhtctl playground")
-    reader.type("dhtctl restore /backups/monday; dhtctl export | cmp - keys.jsonl")
+    reader.type("dhtctl restore /backups/monday", "--allow-anyone", code=5)
+    reader.type("dhtctl restore /backups/monday --allow-anyone; dhtctl export | cmp - keys.jsonl")
     reader.type(reader.quote("dhtctl user remove anyone") + "; DHT_TOKEN=${OLD_TOKEN%.*} dhtctl getr user/ann")
 
 

@@ -33,6 +33,13 @@ pub struct Source {
     pub user: Option<(String, String)>,
 }
 
+/// What a copy does if its source changes meanwhile.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LaterWrites {
+    Refuse,
+    LeaveOut,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Copied {
     pub keys: u64,
@@ -52,12 +59,17 @@ pub async fn copy(
     source: &Source,
     namespaces: &Namespaces,
     name: &Name,
+    later_writes: LaterWrites,
     change: impl Fn(Settings) -> Settings,
 ) -> Result<Copied, Error> {
     let failed = |why: String| Error::Source { url: source.url.clone(), why };
     let settings = change(namespaces.settings_if_empty(name).await?);
     let remote = Remote::connect(source).await.map_err(failed)?;
     let (mut state, copied) = remote.read_all(settings.quota_bytes).await.map_err(failed)?;
+    if copied.revisions_missed > 0 && later_writes == LaterWrites::Refuse {
+        let why = "it was written to meanwhile, so nothing was copied; stop its clients, or add --allow-incomplete";
+        return Err(failed(why.to_owned()));
+    }
     Change::new(copied.revision, Kind::Begin(copied.revision)).apply(&mut state, 0);
     let summary = namespaces.fill(name, Contents::from(state), settings, Recipient::Owner).await?;
     Ok(Copied { revision: summary.revision, ..copied })

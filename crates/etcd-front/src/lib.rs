@@ -24,7 +24,7 @@ mod refusal;
 mod server;
 mod storage;
 
-pub use copy::{Copied, Source, copy};
+pub use copy::{Copied, LaterWrites, Source, copy};
 pub use namespace::MEMORY_BYTES_MIN;
 pub use refusal::Refusal;
 pub use server::{

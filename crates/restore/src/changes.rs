@@ -43,6 +43,11 @@ impl Changes {
         self.created.count + self.replaced.count + self.retimed.count
     }
 
+    /// The number of keys that the point has.
+    pub fn keys_at_point(&self) -> usize {
+        self.restored() + self.unchanged + self.of_leases.count
+    }
+
     pub fn is_empty(&self) -> bool {
         self.restored() + self.deleted.count == 0
     }

@@ -13,6 +13,7 @@
 mod changes;
 mod claim;
 mod error;
+mod exposure;
 mod files;
 mod journal;
 pub mod key_lines;
@@ -27,6 +28,7 @@ mod whole;
 
 pub use changes::{Changes, Group};
 pub use error::Error;
+pub use exposure::PublicKeys;
 pub use files::Files;
 pub use key_writer::{Existing, KeyWriter};
 pub use namespace::RestoredNamespace;

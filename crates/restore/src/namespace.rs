@@ -29,6 +29,7 @@ impl Restore<'_> {
         target: &Name,
         recipient: Recipient,
     ) -> Result<RestoredNamespace, Error> {
+        self.refuse_exposing_part(&name.prefix(), &target.prefix()).await?;
         self.note_other_cluster();
         let namespaces = Namespaces::new(self.store.clone());
         if target != name {
@@ -38,6 +39,13 @@ impl Restore<'_> {
         namespaces.check_recipient(target, &contents, recipient).await?;
         let is_rewound = target == name && namespaces.exists(name).await?;
         let present = if is_rewound { namespaces.contents(name).await? } else { Some(Contents::default()) };
+        // P93 (nothing opens by itself).
+        if present.as_ref().is_some_and(Contents::demands_login) && !contents.demands_login() && !self.allows_anyone {
+            let why = format!(
+                "the namespace {name} demands a login now, but didn't then, so the rewind would open it to all its clients; choose a later --at, or add --allow-anyone"
+            );
+            return Err(Failure::new(Exit::Denied, why).into());
+        }
         let changes = match &present {
             Some(present) => differences(present, &contents),
             None => differences(&Contents::default(), &contents),

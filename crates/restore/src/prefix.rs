@@ -33,12 +33,12 @@ impl Restore<'_> {
             let why = "these keys belong to etcd namespaces; restore one of those with --namespace";
             return Err(Failure::usage(why).into());
         }
+        self.refuse_exposing_part(prefix, prefix).await?;
         self.note_other_cluster();
         let keys = self.source.fetch(prefix.to_owned().into(), self.operator).await?;
         let changes = self.compare(&keys, prefix, deletes, None).await?;
         let what = format!("the prefix {prefix:?}");
-        let keys_at_point = changes.restored() + changes.unchanged + changes.of_leases.count;
-        if keys_at_point == 0 {
+        if deletes && changes.keys_at_point() == 0 {
             let warning = format!("warning: at that time, no key began with {prefix:?}; check --prefix and --at");
             self.operator.note(&warning);
         }

@@ -216,7 +216,7 @@ impl Setup {
         Ok(AddedUsers { count, about_tokens })
     }
 
-    fn was_encrypted(&self, users: &Users) -> bool {
+    pub(crate) fn was_encrypted(&self, users: &Users) -> bool {
         match &self.authority {
             Some(fingerprint) => !fingerprint.is_empty(),
             // Version 0.3 didn't store the fingerprint. But a user without a token must have used a certificate.
@@ -232,9 +232,9 @@ fn fingerprint_of(store: &Store) -> String {
 }
 
 /// The users, with all permissions for `anyone`. The certificates and tokens of an encrypted cluster don't work unchanged in a plain
-/// cluster, so its users alone would lock the operator out.
+/// cluster, so its users alone would lock the operator out. Only a restore with `--allow-anyone` gets here.
 fn left_open(users: &Users, operator: &dyn Operator) -> Result<Users, Failure> {
-    operator.note("warning: this cluster stays open to everyone; to close it, run: dhtctl user remove anyone");
+    operator.note("this cluster stays open to everyone; to close it, run: dhtctl user remove anyone");
     let anyone = access::User { name: ANYONE.to_owned(), permissions: Permissions::all(), tokens: Vec::new() };
     let others = users.iter().filter(|user| user.name != ANYONE).map(|user| access::User::clone(user));
     let mut all: Vec<_> = others.chain([anyone]).collect();

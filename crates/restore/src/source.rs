@@ -78,6 +78,26 @@ impl Backup {
             Backup::Archive(reader) => point_of(reader, wanted_ms, operator).await,
         }
     }
+
+    /// P45 (a restore can be finished): the point with this date, and no other. A point that was dated ahead expires before others with
+    /// earlier dates, so [`Backup::at`] would take one of those in its place.
+    ///
+    /// # Errors
+    /// As [`Backup::at`].
+    pub async fn exactly(self, time_ms: u64, operator: &dyn Operator) -> Result<Source, Error> {
+        let source = self.at(Some(time_ms), operator).await?;
+        if source.time_ms == Some(time_ms) {
+            return Ok(source);
+        }
+        let why = format!("the backup has no point dated {}", time_text(time_ms));
+        if let Kind::Archive(reader, _) = &source.kind
+            && let Some(unreadable) = reader.findings().unreadable.into_values().next()
+        {
+            let error = archive::Error::Target(format!("{unreadable}, and without that object {why}"));
+            return Err(Error::of_archive(reader.name())(error));
+        }
+        Err(Failure::usage(format!("{why}; it may have expired, so choose another one with --list")).into())
+    }
 }
 
 async fn point_of(reader: Box<Reader>, wanted_ms: Option<u64>, operator: &dyn Operator) -> Result<Source, Error> {
@@ -247,11 +267,17 @@ pub struct Restore<'a> {
     pub store: Store,
     pub source: &'a Source,
     pub operator: &'a dyn Operator,
+    /// Whether the restore may open protected data to anyone: P93 (nothing opens by itself).
+    pub allows_anyone: bool,
 }
 
 impl Restore<'_> {
+    pub(crate) fn is_of_other_cluster(&self) -> bool {
+        self.store.cluster().to_string() != self.source.cluster
+    }
+
     pub(crate) fn note_other_cluster(&self) {
-        if self.store.cluster().to_string() != self.source.cluster {
+        if self.is_of_other_cluster() {
             self.operator.note(&format!("this is the backup of another cluster, {}", self.source.cluster));
         }
     }

@@ -65,7 +65,7 @@ impl Restore<'_> {
     /// [`Error::Unfinished`] if a key may have been written.
     pub async fn whole(&self, keys_only: bool) -> Result<RestoredCluster, Error> {
         // Reading the backup may take long. So the restore checks that the cluster is unused both before and after it.
-        self.open_journal().await?;
+        self.check_cluster(keys_only).await?;
         let keys = self.source.fetch(Bytes::new(), self.operator).await?;
         let write = async |claim: &Claim| {
             let journal = self.begin(claim).await?;
@@ -92,8 +92,8 @@ impl Restore<'_> {
     ///
     /// # Errors
     /// The errors that would stop the restore before it writes.
-    pub async fn rehearse_whole(&self) -> Result<RestoredCluster, Error> {
-        self.open_journal().await?;
+    pub async fn rehearse_whole(&self, keys_only: bool) -> Result<RestoredCluster, Error> {
+        self.check_cluster(keys_only).await?;
         let keys = self.source.fetch(Bytes::new(), self.operator).await?;
         let mut counted = RestoredCluster::default();
         for index in 0..self.source.partitions() {
@@ -111,6 +111,12 @@ impl Restore<'_> {
         }
         counted.namespaces.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(counted)
+    }
+
+    /// With `keys_only`, the operator has chosen to do without the backup's users.
+    async fn check_cluster(&self, keys_only: bool) -> Result<(), Error> {
+        self.open_journal().await?;
+        if keys_only { Ok(()) } else { self.refuse_exposing_all().await }
     }
 
     async fn begin(&self, claim: &Claim) -> Result<Journal<'_>, Error> {

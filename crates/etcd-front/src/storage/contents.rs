@@ -63,6 +63,11 @@ impl Contents {
         self.state.deadlines_ms().count()
     }
 
+    /// Whether its own users are in force, as after `etcdctl auth enable`.
+    pub fn demands_login(&self) -> bool {
+        self.state.accounts.is_enabled
+    }
+
     /// Whether both have the same users and roles.
     pub fn has_accounts_of(&self, other: &Contents) -> bool {
         let own = &self.state.accounts;

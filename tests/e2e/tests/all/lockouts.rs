@@ -84,7 +84,12 @@ fn a_restore_says_how_the_old_tokens_work() -> Result<()> {
             std::fs::write(path, manifest.to_string())?;
         }
         let plain = start(&[])?;
-        ensure!(said(&plain, &format!("restore {backup}"), &[])?.contains("dhtctl user remove anyone"));
+        for flags in ["", "--dry-run", "--prefix a --yes"] {
+            let line = format!("restore {backup} {flags}");
+            e2e::dhtctl_commands::run_refused(&plain.leaders()?, line.trim(), DENIED, &["--allow-anyone"])?;
+        }
+        said(&plain, &format!("restore {backup} --keys-only --dry-run"), &[])?;
+        ensure!(said(&plain, &format!("restore {backup} --allow-anyone"), &[])?.contains("dhtctl user remove anyone"));
         ensure!(said(&plain, "export", &[])?.contains(r#""key":"a""#));
         said(&plain, "user remove anyone", &[("DHT_TOKEN", secret)])?;
         ensure!(said(&plain, "getr a", &[]).is_err() && said(&plain, "getr a", &[("DHT_TOKEN", secret)])? == "1");

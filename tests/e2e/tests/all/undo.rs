@@ -160,6 +160,7 @@ fn bad_input_changes_nothing_and_damage_costs_only_its_points() -> Result<()> {
     for (line, code, words) in [
         (format!("restore {target} --prefix k/ --yes --at 2020-01-01T00:00:00Z"), USAGE, "its first is"),
         (format!("restore {target} --prefix k/ --yes --at 2120-01-01T00:00:00Z"), USAGE, "its last is"),
+        (format!("restore {target} --prefix k/ --yes --at now --exact"), USAGE, "no point dated"),
         (format!("restore {target} --prefix k/ --yes --key-file {key}"), USAGE, "not encrypted"),
         (format!("restore {encrypted} --prefix k/ --yes"), USAGE, "--key-file"),
         (format!("restore {encrypted} --prefix k/ --yes --key-file {wrong}"), USAGE, "another key"),
@@ -307,8 +308,8 @@ fn an_archiver_writes_a_last_point_when_it_is_stopped() -> Result<()> {
     ensure!(archiver.0.wait()?.success());
     change(&leaders, &["delr k/last", &format!("restore {target} --prefix k/ --yes")])?;
     ensure!(contents(&leaders, "k/")? == "k/last=1");
-    let warning = String::from_utf8(run(&leaders, &format!("restore {target} --prefix typo/"), 0)?.stderr)?;
-    ensure!(warning.contains("no key began with"), "{warning}");
+    let error = String::from_utf8(run(&leaders, &format!("restore {target} --prefix typo/"), NOT_FOUND)?.stderr)?;
+    ensure!(error.contains("no key began with"), "{error}");
     Ok(())
 }
 
@@ -339,7 +340,7 @@ fn the_error_of_a_restore_has_the_command_that_finishes_it() -> Result<()> {
     let (_program, arguments) = advice.trim().split_once(' ').context("no arguments")?;
     let (_, printed_point) =
         error.lines().next().and_then(|line| line.split_once("the point is ")).context("no point")?;
-    ensure!(arguments.ends_with(&format!("--prefix k/ --yes --at {printed_point}")), "{error}");
+    ensure!(arguments.ends_with(&format!("--prefix k/ --yes --exact --at {printed_point}")), "{error}");
     ensure!(json(&leaders, &arguments.replace(&reader, &admin))?["restored"] == 2);
     Ok(())
 }

@@ -47,6 +47,7 @@ pub(crate) struct Bucket {
     listed_ms: u64,
     /// A verb is here once for each fault that refuses it.
     pub(crate) refused: Vec<Verb>,
+    pub(crate) refused_deletes: u64,
     pub(crate) capacity_bytes: Option<u64>,
     /// Each of these counts the faults that are under way.
     pub(crate) delays: u32,
@@ -173,8 +174,9 @@ impl Access {
             if !is_answered && this.world.chance(500) {
                 return None;
             }
-            let answer =
-                if bucket.refused.contains(&verb) { Err(REFUSED.to_owned()) } else { effect(bucket, &this.world) };
+            let is_refused = bucket.refused.contains(&verb);
+            bucket.refused_deletes += u64::from(is_refused && verb == Verb::Delete);
+            let answer = if is_refused { Err(REFUSED.to_owned()) } else { effect(bucket, &this.world) };
             is_answered.then_some(answer)
         });
         let Some(answer) = arrival.await.map_err(|error| error.to_string())? else {

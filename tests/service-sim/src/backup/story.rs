@@ -12,6 +12,7 @@ use crate::logs;
 use crate::store::Cluster;
 use crate::world::{Moment, World, seconds};
 use check::random::Random;
+use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::sleep;
 use types::health::{Program, Severity};
@@ -19,6 +20,10 @@ use types::health::{Program, Severity};
 /// An idle cluster gets a point each minute.
 pub(super) const POINT_WAIT_MAX: Duration = Duration::from_secs(150);
 pub(super) const STATUS_WAIT_MAX: Duration = Duration::from_secs(240);
+/// Packs are merged after five minutes, and the next upkeep deletes the parts.
+const DELETE_WAIT_MAX: Duration = Duration::from_secs(480);
+/// P46 (trouble is seen) allows 30 seconds, and the report takes a few more.
+const REFUSAL_NAMED_WITHIN: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(mut random: Random) -> World {
     let plan = Plan::new(&mut random);
@@ -136,7 +141,11 @@ impl Story<'_> {
     }
 
     pub(super) async fn expect_in_status(&self, words: &str) {
-        if until(|| self.is_said(words)).await {
+        self.expect_in_status_within(STATUS_WAIT_MAX, words).await;
+    }
+
+    async fn expect_in_status_within(&self, limit: Duration, words: &str) {
+        if within(limit, || self.is_said(words)).await {
             self.scene.world.count(Moment::TroubleNamed);
         } else {
             let what = format!("instead of {words:?}, it says {:?}", self.scene.trouble());
@@ -151,8 +160,21 @@ impl Story<'_> {
         self.scene.cluster.lock().report(program);
     }
 
+    /// The trouble begins with the first delete. In a quiet archive, none may be due for minutes.
     async fn refuse_deletes(&self) {
-        tokio::join!(biased; self.faults.refuse(&[Verb::Delete], 2 * STATUS_WAIT_MAX), self.expect_in_status(bucket::REFUSED));
+        let refused = || self.scene.bucket.lock().refused_deletes;
+        let (before, is_judged) = (refused(), Cell::new(false));
+        let refuse = async {
+            while !is_judged.get() {
+                self.faults.refuse(&[Verb::Delete], 2 * STATUS_WAIT_MAX).await;
+            }
+        };
+        let judge = async {
+            within(DELETE_WAIT_MAX, || refused() > before).await;
+            self.expect_in_status_within(REFUSAL_NAMED_WITHIN, bucket::REFUSED).await;
+            is_judged.set(true);
+        };
+        tokio::join!(biased; refuse, judge);
     }
 
     /// The operator makes room with a shorter `--keep`.
@@ -262,7 +284,11 @@ impl Story<'_> {
 
 /// Returns whether it has come to hold in time.
 pub(super) async fn until(holds: impl Fn() -> bool) -> bool {
-    for _ in 0..STATUS_WAIT_MAX.as_secs() {
+    within(STATUS_WAIT_MAX, holds).await
+}
+
+async fn within(limit: Duration, holds: impl Fn() -> bool) -> bool {
+    for _ in 0..limit.as_secs() {
         if holds() {
             return true;
         }

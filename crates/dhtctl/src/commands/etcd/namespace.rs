@@ -1,13 +1,14 @@
 //! `namespace …`: the etcds that a cluster hosts.
 
 use super::credentials::{self, CredentialsFlags};
-use crate::connection::client_errors::namespace_failure as failure;
+use crate::connection::client_errors::{namespace_failure as failure, to_failure};
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, counted, print};
 use clap::{Args, Subcommand};
-use client::Reporter;
+use client::{Client, Reporter};
 use daemon::{Exit, Failure, input};
-use etcd_front::{Contents, Copied, Name, Namespaces, Recipient, Settings, Source, Summary};
+use etcd_front::{Contents, Copied, LaterWrites, Name, Namespaces, Recipient, Settings, Source, Summary};
+use restore::PublicKeys;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -71,7 +72,7 @@ pub(crate) struct SettingsFlags {
 pub(crate) struct CopyFlags {
     #[command(flatten)]
     settings: SettingsFlags,
-    /// The etcd to copy. Stop its clients first: later changes are not copied. Or a file from `etcdctl snapshot save`, which also
+    /// The etcd to copy. Stop its clients first. Or a file from `etcdctl snapshot save`, which also
     /// has the history, the users and the roles.
     #[arg(long, value_name = "URL|FILE")]
     from: String,
@@ -93,6 +94,12 @@ pub(crate) struct CopyFlags {
     /// A file with that user's password, or - for standard input.
     #[arg(long, value_name = "FILE", requires = "user")]
     password_file: Option<PathBuf>,
+    /// Copy an etcd that needs --user or --cert, although anyone could read the copy.
+    #[arg(long)]
+    allow_anyone: bool,
+    /// Copy an etcd that is still written to. The copy lacks the later writes.
+    #[arg(long)]
+    allow_incomplete: bool,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -216,7 +223,9 @@ async fn carry_out(globals: &GlobalFlags, action: NamespaceAction) -> Result<Exi
             unreadable.iter().for_each(|other| output::note(&other.message));
             last.map_or(printed, Err)
         }
-        NamespaceAction::Copy(flags) => copy(globals.output, &connect(&flags.settings.cluster).await?, *flags).await,
+        NamespaceAction::Copy(flags) => {
+            copy(globals.output, globals.connect(&flags.settings.cluster).await?, *flags).await
+        }
         NamespaceAction::Remove(RemoveFlags { name, yes: false, .. }) => {
             Err(Failure::usage(format!("this deletes all keys of {name} for good; add --yes to confirm")))
         }
@@ -233,7 +242,8 @@ async fn carry_out(globals: &GlobalFlags, action: NamespaceAction) -> Result<Exi
     }
 }
 
-async fn copy(format: Format, namespaces: &Namespaces, flags: CopyFlags) -> Result<Exit, Failure> {
+async fn copy(format: Format, client: Client, flags: CopyFlags) -> Result<Exit, Failure> {
+    let namespaces = &Namespaces::new(client.clone());
     if !flags.from.contains(':') || Path::new(&flags.from).exists() {
         let (name, path) = (&flags.settings.name, Path::new(&flags.from));
         let settings = flags.settings.over(namespaces.settings_if_empty(name).await.map_err(failure)?);
@@ -243,6 +253,16 @@ async fn copy(format: Format, namespaces: &Namespaces, flags: CopyFlags) -> Resu
         let revision = namespaces.fill(name, contents, settings, Recipient::Owner).await.map_err(failure)?.revision;
         return show_copy(format, name, Copied { keys, leases, revision, revisions_missed: 0 });
     }
+    let name = &flags.settings.name;
+    // P93 (nothing opens by itself). A running etcd doesn't give its passwords away, so the copy has no users.
+    if (flags.user.is_some() || flags.cert.is_some())
+        && !flags.allow_anyone
+        && PublicKeys::of_cluster(&client.into()).await.map_err(to_failure)?.include(&name.prefix())
+    {
+        let why = "the etcd needs a login or a certificate, but anyone could read its copy; close this cluster with users first, \
+                   copy a snapshot if the etcd has users, or add --allow-anyone";
+        return Err(Failure::new(Exit::Denied, why));
+    }
     let password = flags.password_file.map(|path| {
         let text = input::read_text(&path, daemon::settings::TOKEN_FILE_BYTES_MAX);
         let text =
@@ -251,15 +271,13 @@ async fn copy(format: Format, namespaces: &Namespaces, flags: CopyFlags) -> Resu
     });
     let tls = CertificateFiles { own: flags.cert.zip(flags.key), authority: flags.cacert };
     let source = Source { url: flags.from, tls, user: flags.user.zip(password.transpose()?) };
-    let name = &flags.settings.name;
-    let copied =
-        etcd_front::copy(&source, namespaces, name, |settings| flags.settings.over(settings)).await.map_err(failure)?;
+    let later_writes = if flags.allow_incomplete { LaterWrites::LeaveOut } else { LaterWrites::Refuse };
+    let copied = etcd_front::copy(&source, namespaces, name, later_writes, |settings| flags.settings.over(settings))
+        .await
+        .map_err(failure)?;
     if copied.revisions_missed > 0 {
         let missed = counted(copied.revisions_missed as usize, "revision");
-        output::note(&format!(
-            "the copy lacks {missed} that {} has made meanwhile; stop its clients first",
-            source.url
-        ));
+        output::note(&format!("the copy lacks {missed} that {} has made meanwhile", source.url));
     }
     show_copy(format, name, copied)
 }

@@ -204,6 +204,17 @@ async fn a_running_etcd_is_copied() -> Result<()> {
     let lease = real_client.put_for("leased", 1000).await?;
     let copy = format!("namespace copy default --from http://{}", real.address);
     run_refused(&leaders, &format!("{copy} --quota 1MiB"), exit_code::UNAVAILABLE, &["--quota"])?;
+    let login = format!("{copy} --user root --password-file /dev/null");
+    run_refused(&leaders, &login, exit_code::DENIED, &["anyone could read", "--allow-anyone"])?;
+    // With the flag, it gets as far as the login.
+    run_refused(&leaders, &format!("{login} --allow-anyone"), exit_code::UNAVAILABLE, &["not enabled"])?;
+    let (copying, line) = (leaders.clone(), copy.clone());
+    let refused =
+        std::thread::spawn(move || run_refused(&copying, &line, exit_code::UNAVAILABLE, &["--allow-incomplete"]));
+    while !refused.is_finished() {
+        real_client.put("key-0", "busy").await?;
+    }
+    refused.join().expect("it doesn't panic")?;
     ensure!(json(&leaders, &copy)?["keys"] == 1201);
     let (theirs, ours) = (real_client.range(all_keys()).await?, front.range(all_keys()).await?);
     ensure!(theirs.kvs == ours.kvs && front.put("new", "").await? > real_client.put("new", "").await?);

@@ -2,9 +2,10 @@
 
 use super::support::*;
 use super::tenants::{create, issue, ports};
+use super::users_and_roles::enable_with_ann;
 use crate::undo::{Archiver, point};
 use anyhow::{Context, Result, ensure};
-use e2e::dhtctl_commands::exit_code::{NOT_FOUND, USAGE};
+use e2e::dhtctl_commands::exit_code::{DENIED, NOT_FOUND, USAGE};
 use e2e::dhtctl_commands::{json, run, run_refused};
 use e2e::other_store::OtherStore;
 use e2e::{Role, free_address};
@@ -77,7 +78,11 @@ async fn a_namespace_is_opened_at_an_earlier_time_and_rewound_under_its_clients(
     run(&leaders, &format!("{line} --yes"), 0)?;
     let again = Etcd::of_tenant(&ports[0], &issue(&playground, "shop", "")?.1).await?;
     ensure!(again.range(all_keys()).await?.kvs.iter().filter(|kv| kv.mod_revision > newest).count() == 3);
-    run(&leaders, &format!("{line} --yes"), 0)?;
+    enable_with_ann(&again).await?;
+    ensure!(
+        String::from_utf8(run(&leaders, &format!("{line} --yes"), DENIED)?.stderr)?.contains("demands a login now")
+    );
+    run(&leaders, &format!("{line} --yes --allow-anyone"), 0)?;
 
     run(&leaders, "namespace remove shop --yes", 0)?;
     let next = Etcd::of_tenant(&ports[0], &create(&playground, "shop", "")?).await?;

@@ -155,7 +155,7 @@ async fn users_and_roles_get_the_answers_of_etcd() -> Result<()> {
     Ok(())
 }
 
-async fn enable_with_ann(root: &Etcd) -> Result<AuthClient<tonic::transport::Channel>> {
+pub(super) async fn enable_with_ann(root: &Etcd) -> Result<AuthClient<tonic::transport::Channel>> {
     let mut auth = AuthClient::new(root.channel.clone());
     auth.role_add(AuthNameRequest { name: "app".into() }).await?;
     let perm =

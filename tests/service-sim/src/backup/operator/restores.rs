@@ -53,16 +53,17 @@ struct Job<'a> {
 impl Job<'_> {
     async fn run(&self, at: At) -> Result<(), Error> {
         let Scene { world, plan, bucket, .. } = self.scene;
-        let wanted_ms = match at {
-            At::Last => None,
-            At::Ago(age_ms) => Some(world.now_ms() - age_ms),
-            At::Exactly(time_ms) => Some(time_ms),
+        let began_ms = world.now_ms();
+        let backup = Backup::open(bucket::target(world, bucket, plan, false)).await?;
+        let source = match at {
+            At::Last => backup.at(None, &Silent).await?,
+            At::Ago(age_ms) => backup.at(Some(began_ms - age_ms), &Silent).await?,
+            At::Exactly(time_ms) => backup.exactly(time_ms, &Silent).await?,
         };
-        let source = Backup::open(bucket::target(world, bucket, plan, false)).await?.at(wanted_ms, &Silent).await?;
         self.printed_ms.set(source.time_ms());
         audit(self.scene).await;
         let store = connect(world, &self.destination, &Shared::default());
-        let restore = Restore { store, source: &source, operator: &Silent };
+        let restore = Restore { store, source: &source, operator: &Silent, allows_anyone: false };
         match &self.what {
             What::Prefix { prefix, deletes } => restore.prefix(prefix, *deletes).await.map(drop),
             What::Namespace(name) => restore.namespace(name, name, Recipient::AnyTenant).await.map(drop),

@@ -77,7 +77,7 @@ impl Round<'_> {
         let (target, store) = (bucket::target(world, bucket, plan, false), connect(world, &self.destination, machine));
         Process::start(machine, async move {
             let source = Backup::open(target).await?.at(Some(run.point.time_ms), &Silent).await?;
-            let restore = Restore { store, source: &source, operator: &Silent };
+            let restore = Restore { store, source: &source, operator: &Silent, allows_anyone: false };
             match run.prefix {
                 Some(prefix) => Box::pin(restore.prefix(prefix, true)).await.map(drop),
                 None => Box::pin(restore.whole(false)).await.map(drop),

@@ -21,7 +21,11 @@ pub(super) async fn ask_for_a_time(scene: &Scene) {
     if scene.points.lock().show_a_loss {
         return;
     }
-    let wanted_ms = near.time_ms + world.between(0, 2_000);
+    let mut wanted_ms = near.time_ms + world.between(0, 2_000);
+    // P45 (a restore can be finished): the exact date of a point is its name, and no question for a time.
+    while present.iter().any(|point| point.is_misdated() && point.time_ms == wanted_ms) {
+        wanted_ms += 1;
+    }
     let is_candidate = |point: &&KnownPoint| (wanted_ms - GAP_MS..=wanted_ms).contains(&point.time_ms);
     let has_rivals = present.iter().filter(is_candidate).any(KnownPoint::is_misdated);
     let opened = Backup::open(bucket::frozen(&scene.bucket, &scene.plan)).await;

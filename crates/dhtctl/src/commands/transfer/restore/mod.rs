@@ -39,6 +39,9 @@ pub(crate) struct RestoreFlags {
     /// Restore the last point up to this time: 2026-03-01T14:02:00Z, 14:02, '14:02 UTC', '10m ago', or Unix time. [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = moments::parse, conflicts_with_all = ["list", "check"])]
     at: Option<u64>,
+    /// Fail unless a point has exactly the time of --at.
+    #[arg(long, requires = "at")]
+    exact: bool,
     /// Restore only the keys with this prefix.
     #[arg(long, group = "mode")]
     prefix: Option<String>,
@@ -54,6 +57,9 @@ pub(crate) struct RestoreFlags {
     /// Go on although the namespace has another tenant now, who will then read the old one's data.
     #[arg(long, requires = "namespace", conflicts_with_all = ["prefix", "list", "check", "keys_only"])]
     give_to_another_tenant: bool,
+    /// Go on although anyone could then read keys that needed a token, a certificate or a login.
+    #[arg(long, conflicts_with_all = ["list", "check", "give_up"])]
+    allow_anyone: bool,
     /// Don't ask.
     #[arg(long)]
     yes: bool,
@@ -69,7 +75,7 @@ pub(crate) struct RestoreFlags {
     /// Only check that the backup is complete and undamaged. This reads all of it.
     #[arg(long, group = "mode")]
     check: bool,
-    /// Leave out the users and the settings.
+    /// Leave out the users and the settings. In an open cluster, anyone can then read the keys.
     #[arg(long, group = "mode")]
     keys_only: bool,
     /// Accept that an interrupted restore stays incomplete, so that dhtctl status no longer names it.
@@ -93,14 +99,19 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
         return inspection::check(globals.output, &backup).await;
     }
     let operator = TerminalOperator { is_confirmed: flags.yes, is_dry_run: flags.dry_run, ..Default::default() };
-    let source = backup.at(flags.at, &operator).await.map_err(failure)?;
+    let source = match flags.at {
+        Some(time_ms) if flags.exact => Box::pin(backup.exactly(time_ms, &operator)).await,
+        at => backup.at(at, &operator).await,
+    };
+    let source = source.map_err(failure)?;
     // A backup in files has only one point. So its time is shown only if the operator has asked for a time.
     let was_chosen = flags.at.is_some() || source.point_ms().is_some();
     if was_chosen && let Some(time_ms) = source.time_ms() {
         output::note(&format!("the point is {}", time_text(time_ms)));
     }
     let client = globals.connect(&flags.cluster).await?;
-    let restore = Restore { store: client.into(), source: &source, operator: &operator };
+    let restore =
+        Restore { store: client.into(), source: &source, operator: &operator, allows_anyone: flags.allow_anyone };
     let point = source.time_ms().map(time_text);
     let outcome = carry_out(globals.output, &flags, &restore, point.as_deref()).await;
     // In a dry run, the operator declines the plan, and so ends the restore before it changes anything.
@@ -119,6 +130,10 @@ async fn carry_out(
     match (&flags.prefix, &flags.namespace) {
         (Some(prefix), _) => {
             let changes = Box::pin(restore.prefix(prefix, flags.delete)).await.map_err(failure)?;
+            if changes.keys_at_point() == 0 && !flags.delete {
+                let why = format!("at that time, no key began with {prefix:?}; check --prefix and --at");
+                return Err(Failure::new(Exit::NotFound, why));
+            }
             if flags.dry_run {
                 let plan = format!("nothing would change in the prefix {prefix:?}:\n{}", describe(&changes));
                 return print_dry_run(format, &plan, changes_json(&changes, point));
@@ -133,7 +148,7 @@ async fn carry_out(
         }
         (None, None) if flags.dry_run => {
             let RestoredCluster { keys, namespaces, of_leases, .. } =
-                Box::pin(restore.rehearse_whole()).await.map_err(failure)?;
+                Box::pin(restore.rehearse_whole(flags.keys_only)).await.map_err(failure)?;
             let restored = contents(keys, &namespaces);
             let left_out = counted(of_leases as usize, "key");
             let plan = format!("this would restore {restored}, and leave out {left_out} that depended on leases");

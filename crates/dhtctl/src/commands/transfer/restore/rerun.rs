@@ -21,12 +21,12 @@ fn with_time(mut words: impl Iterator<Item = String>, time: Option<String>) -> S
         } else if word == "--at" {
             // Skips the old time.
             words.next();
-        } else if !word.starts_with("--at=") {
+        } else if !word.starts_with("--at=") && word != "--exact" {
             kept.push(shell_word(&word));
         }
     }
     if let Some(time) = time {
-        kept.push(format!("--at {time}"));
+        kept.push(format!("--exact --at {time}"));
     }
     kept.extend(from_separator.iter().map(|word| shell_word(word)));
     kept.join(" ")
@@ -42,8 +42,11 @@ mod tests {
         let again = |line: &str| with_time(line.split('|').map(str::to_owned), Some("T".to_owned()));
         assert_eq!(
             again("dhtctl|restore|b|--at|10m ago|--prefix|it's/"),
-            r"dhtctl restore b --prefix 'it'\''s/' --at T"
+            r"dhtctl restore b --prefix 'it'\''s/' --exact --at T"
         );
-        assert_eq!(again("dhtctl|restore|--at=now|--prefix||--|-b"), "dhtctl restore --prefix '' --at T -- -b");
+        assert_eq!(
+            again("dhtctl|restore|--at=now|--exact|--prefix||--|-b"),
+            "dhtctl restore --prefix '' --exact --at T -- -b"
+        );
     }
 }
