@@ -231,6 +231,16 @@ async fn a_pass_that_jumps_over_the_wanted_time_gives_way() {
     assert!(matches!(&chosen.warnings[..], [only] if only.contains(&time_text(10_000_000))), "{:?}", chosen.warnings);
 }
 
+/// A session whose clock is far behind doesn't see the last points of the one before. Its point has the keys of the very last.
+#[tokio::test]
+async fn a_point_that_is_sorted_into_another_session_does_not_split_its_pass() {
+    let first = [point(1, 10_170, 170, 0), point(2, 10_182, 182, 0), point(3, 10_186, 186, 0)];
+    let mut archive = Archive::of(&first);
+    archive.add_session(first.first(), &[point(3, 1_000, 171, 9_171)]);
+    archive.add_session(first.last(), &[point(4, 10_205, 187, 0)]);
+    assert_eq!(archive.choose(Some(10_187)).await, Ok(10_186));
+}
+
 /// The original stops writing, and its clone goes on.
 #[tokio::test]
 async fn a_point_that_may_be_a_clones_needs_its_exact_date() {

@@ -105,7 +105,7 @@ impl Reader {
         if pass_ends.len() > 1 || self.do_stamps_hide_a_pass(&as_stamped, wanted_ms).await? {
             timelines = self.timelines_around(&pass_ends, &as_stamped).await?;
             in_true_order = order::restamped(&as_stamped, &timelines);
-            drop_repeated_passes(&mut in_true_order, wanted_ms, &timelines);
+            drop_repeated_passes(&mut in_true_order, wanted_ms, &timelines, &as_stamped);
         }
         let choice = dates::choose(&in_true_order, wanted_ms).map_err(|refusal| {
             match self.catalog().unreadable.values().next().filter(|_| pass_ends.is_empty()) {
@@ -187,12 +187,20 @@ impl Reader {
     }
 }
 
-/// Two passes that end with the same keys leave nothing to choose. Only the one that ends with the later date stays.
-fn drop_repeated_passes(moments: &mut Vec<Moment>, wanted_ms: u64, timelines: &[Timeline]) {
+/// Two passes that end with the same keys leave nothing to choose. Nor do two that end in the same session, whose clock has not
+/// jumped: a point of another session has only been sorted between them. The pass that ends with the later date stays.
+fn drop_repeated_passes(moments: &mut Vec<Moment>, wanted_ms: u64, timelines: &[Timeline], as_stamped: &[Moment]) {
+    let original = |moment: Moment| as_stamped.iter().find(|it| it.time_ms == moment.time_ms).copied();
+    let share_a_session = |one, other| {
+        let both = original(one).zip(original(other));
+        both.is_some_and(|(one, other)| one.session_id() == other.session_id() && one.shares_clock_setting_with(other))
+    };
+    let repeats =
+        |one: Moment, other: Moment| order::have_same_keys(one, other, timelines) || share_a_session(one, other);
     let passes = dates::passes(moments, wanted_ms);
     let ends = ends_of(&passes);
     for (pass, end) in passes.iter().zip(&ends) {
-        if ends.iter().any(|other| end.time_ms < other.time_ms && order::have_same_keys(*end, *other, timelines)) {
+        if ends.iter().any(|other| end.time_ms < other.time_ms && repeats(*end, *other)) {
             moments.retain(|moment| !pass.contains(moment));
         }
     }
