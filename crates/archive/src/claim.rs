@@ -114,14 +114,18 @@ impl Archiver {
 
     /// P69 (names are not identity): a cluster with other addresses than the last point may be a copy. Only the operator can know.
     async fn check_addresses(&self, run: &Run, last: &Point, lineage: &Lineage) -> Result<(), Error> {
-        if last.viewleaders.iter().any(|address| lineage.viewleaders.contains(address)) {
+        let is_from_here = |point: &Point| point.viewleaders.iter().any(|it| lineage.viewleaders.contains(it));
+        if is_from_here(last) {
             return Ok(());
         }
         let tasks = self.store.tasks().await?;
         run.note_archives();
         let (name, addresses) = (self.choose_name(run, &tasks), last.viewleaders.join(","));
         if !self.with_names(run, &tasks, |names| names.is_forgotten(&name)) {
-            return Err(Error::Moved { addresses, name });
+            // Another archiver of this cluster may just have written its first point here, and then removed the mark.
+            run.reader.refresh().await?;
+            let has_moved_in = run.reader.last_point().await?.is_some_and(|last| is_from_here(&last));
+            return if has_moved_in { Ok(()) } else { Err(Error::Moved { addresses, name }) };
         }
         // She may have meant to give the backup up, in a copy whose original still runs.
         if lineage.time_ms.abs_diff(last.time_ms) < GAP_MS {

@@ -44,6 +44,15 @@ fn random_seeds_keep_all_promises() {
     assert_no_violation(Subject::Backup, &(16..100));
 }
 
+/// A standby reads the archive just before a moved cluster's first point. A restore is repeated after its misdated point has expired.
+#[test]
+#[ignore = "slow"]
+fn rare_orders_of_events_keep_all_promises() {
+    for seed in [2_000_045, 1_000_083] {
+        assert_no_violation(Subject::Backup, &(seed..seed + 1));
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn random_seeds_of_fronts_keep_all_promises() {
