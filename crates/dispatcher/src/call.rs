@@ -37,6 +37,8 @@ pub struct Patience {
     pub retries: Duration,
     /// No attempt lasts longer.
     pub answer: Duration,
+    /// The front has another way to its goal. So the call ends at the first failure, unless an attempt may have taken effect.
+    pub is_optional: bool,
 }
 
 /// The end of a call.
@@ -131,7 +133,8 @@ impl Dispatcher {
                 StampTooOld if !may_be_done => restamp(&mut operation, failure.stamp),
                 _ => false,
             };
-            if !is_momentary || !self.pause(&mut backoff, &mut epoch).await {
+            let gives_up = patience.is_optional && !may_be_done;
+            if !is_momentary || gives_up || !self.pause(&mut backoff, &mut epoch).await {
                 let code = if may_be_done { Unknown } else { failure.code };
                 return Answered { node, result: Err(Failure { code, ..failure }), memory };
             }
@@ -158,7 +161,11 @@ impl Dispatcher {
 
     /// The first key chooses a transaction's home, so a condition that always holds can move it.
     fn choose_home(&self, principal: &Principal, operation: &mut ClientOperation) -> Option<Box<Running<'_>>> {
-        let ClientOperation::Transact(transaction, ..) = operation else { return None };
+        let ClientOperation::Transact(transaction, _, _, ranges, ..) = operation else { return None };
+        // P76 (ranges in transactions): only the home checks them.
+        if !ranges.is_empty() {
+            return None;
+        }
         let mut running = self.hot_keys.begin(transaction)?;
         if let Some(key) = running.hotter.take().filter(|key| principal.clone().may_see(&Action::Read(key))) {
             transaction.conditions.insert(0, (key, Condition::None));
@@ -237,6 +244,8 @@ mod tests {
     }
 
     const NEW_VIEW_AFTER: Duration = Duration::from_millis(70);
+    const PATIENCE: Patience =
+        Patience { retries: Duration::from_secs(1), answer: Duration::from_secs(1), is_optional: false };
 
     impl Node for Scripted {
         fn status(&self) -> Option<Status> {
@@ -281,12 +290,19 @@ mod tests {
         operation: Operation,
         answers: &[Answer],
     ) -> (Result<Answer, ErrorCode>, Vec<(ClientOperation, bool)>) {
+        call_with(PATIENCE, operation, answers).await
+    }
+
+    async fn call_with(
+        patience: Patience,
+        operation: Operation,
+        answers: &[Answer],
+    ) -> (Result<Answer, ErrorCode>, Vec<(ClientOperation, bool)>) {
         let new_view_at = Instant::now() + NEW_VIEW_AFTER;
         let node = Arc::new(Scripted { answers: answers.to_vec(), asked: Mutex::default(), new_view_at });
         let cluster = ClusterClient::new(node.clone(), tokio::sync::watch::channel(Vec::new()).1, Default::default());
         let gate = Gate::new(tokio::sync::watch::channel(Arc::default()).1, |_| None, Default::default());
         let principal = gate.principal(&Default::default(), &Default::default()).unwrap();
-        let patience = Patience { retries: Duration::from_secs(1), answer: Duration::from_secs(1) };
         let answered = Dispatcher::new(node.clone(), cluster, 7).call(&principal, operation, patience).await;
         (answered.result.map_err(|failure| failure.code), node.asked.lock().unwrap().clone())
     }
@@ -310,6 +326,16 @@ mod tests {
             assert!(asked.len() > 1 && asked.iter().all(|attempt| *attempt == asked[0]), "{asked:?}");
         }
         assert_eq!(call(Operation::Get("k".into()), &[Answer::Error(Unknown)]).await.0, Err(Unavailable));
+    }
+
+    /// Guards P92 against a run that fights for locks, and against one whose lost answer is not fetched.
+    #[tokio::test(start_paused = true)]
+    async fn an_optional_call_is_repeated_only_after_a_lost_answer() {
+        let optional = Patience { is_optional: true, ..PATIENCE };
+        let fenced = Answer::Fenced { newest: FencingToken(3) };
+        let answers = [Answer::Error(ErrorCode::Unknown), Answer::Error(ErrorCode::Conflict), fenced.clone()];
+        assert_eq!(call_with(optional, delete(), &answers).await.0, Ok(fenced));
+        assert_eq!(call_with(optional, delete(), &answers[1..]).await.0, Err(ErrorCode::Conflict));
     }
 
     #[tokio::test(start_paused = true)]

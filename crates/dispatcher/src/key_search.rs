@@ -213,7 +213,7 @@ mod tests {
         let cluster = ClusterClient::new(node.clone(), tokio::sync::watch::channel(Vec::new()).1, Default::default());
         let gate = Gate::new(tokio::sync::watch::channel(Arc::default()).1, |_| None, Default::default());
         let principal = gate.principal(&Default::default(), &Default::default()).unwrap();
-        let patience = Patience { retries: Duration::from_secs(1), answer: Duration::from_secs(1) };
+        let patience = Patience { retries: Duration::from_secs(1), answer: Duration::from_secs(1), is_optional: false };
         let dispatcher = Dispatcher::new(node.clone(), cluster, 7);
         let mut search = KeySearch::new(&dispatcher, &principal, Bytes::new(), (0..8).map(PartitionId));
         let mut keys = Vec::new();

@@ -27,5 +27,5 @@ pub use node::{KeyCount, Node, Peer, Status};
 pub use operation::{Operation, answer_bytes_max, is_repeatable_read};
 pub use replcore::{Answer, KeyState, KeyVersion};
 pub use response::{Failure, Response, ResponseSlot, answer_bytes};
-pub use wire::error_texts::breaks_a_limit;
+pub use wire::error_texts::{breaks_a_limit, is_unknown_operation};
 pub use wire::requests::check_key;

@@ -1,10 +1,11 @@
 //! What a front can ask for, and how large the answer may become.
 
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use types::limits::{RANGE_ANSWER_BYTES, TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
 use types::{
-    Excerpt, Mutation, OnFailure, PageQuery, PartitionId, RangePurpose, RangeQuery, RecordKind, RequestId, Seq, Stamp,
-    Transaction, TransactionOperation, namespaces,
+    Excerpt, KeyRange, ListedRange, Mutation, OnFailure, PageQuery, PartitionCount, PartitionId, RangePurpose,
+    RangeQuery, RecordKind, RequestId, Seq, Stamp, Transaction, TransactionOperation, namespaces,
 };
 use wire::ranges::RangeRead;
 use wire::requests::{ClientOperation, ExpiredKeys, LogOutcome};
@@ -15,6 +16,8 @@ pub enum Operation {
     Get(Bytes),
     Mutate(Mutation),
     Transact(Transaction, OnFailure),
+    /// P76 (ranges in transactions): all or nothing, and only if the ranges are unchanged. The first key has their hash tag.
+    TransactWithRanges(Transaction, Vec<ListedRange>),
     /// Reads several keys of one partition at the same instant.
     Collect(Vec<Bytes>),
     /// Lists the first keys of a partition that have the prefix and follow `after`. Those of etcd namespaces are left out,
@@ -31,6 +34,33 @@ pub enum Operation {
 }
 
 impl Operation {
+    /// Asks for an empty page, which only tells the partition's position. Any user may do that.
+    pub fn position_of(partition: PartitionId) -> Operation {
+        let mut query = RangeQuery::new(KeyRange::default(), RangePurpose::Scan);
+        query.records_max = 0;
+        Operation::ReadRange(Box::new(query), vec![partition])
+    }
+
+    pub fn transaction(&self) -> Option<&Transaction> {
+        match self {
+            Operation::Transact(transaction, _) | Operation::TransactWithRanges(transaction, _) => Some(transaction),
+            _ => None,
+        }
+    }
+
+    /// The partitions that it concerns.
+    pub fn partitions(&self, count: PartitionCount) -> BTreeSet<PartitionId> {
+        match self {
+            Operation::Get(key) | Operation::Mutate(Mutation { key, .. }) => [count.partition_of(key)].into(),
+            Operation::Transact(transaction, _) | Operation::TransactWithRanges(transaction, _) => {
+                transaction.keys().map(|key| count.partition_of(key)).collect()
+            }
+            Operation::Collect(keys) => keys.first().map(|key| count.partition_of(key)).into_iter().collect(),
+            Operation::List { partition, .. } => [*partition].into(),
+            Operation::ReadRange(_, partitions) => partitions.iter().copied().collect(),
+        }
+    }
+
     pub(crate) fn identified(self, identity: impl FnOnce() -> (RequestId, Stamp)) -> ClientOperation {
         match self {
             Operation::Get(key) => ClientOperation::Get(key),
@@ -46,6 +76,17 @@ impl Operation {
                     on_failure,
                     LogOutcome::IfChanged,
                     Vec::new(),
+                    id,
+                    stamp,
+                )
+            }
+            Operation::TransactWithRanges(transaction, ranges) => {
+                let (id, stamp) = identity();
+                ClientOperation::Transact(
+                    Box::new(transaction),
+                    OnFailure::Cancel,
+                    LogOutcome::IfChanged,
+                    ranges,
                     id,
                     stamp,
                 )

@@ -21,7 +21,8 @@ use types::access::Action;
 use types::{ErrorCode, Seq};
 
 /// A takeover is much shorter than either.
-pub(super) const PATIENCE: Patience = Patience { retries: Duration::from_secs(5), answer: Duration::from_secs(10) };
+pub(super) const PATIENCE: Patience =
+    Patience { retries: Duration::from_secs(5), answer: Duration::from_secs(10), is_optional: false };
 
 /// Lists of keys made at the same time. More requests wait for a permit.
 const LISTINGS_MAX: usize = 4;

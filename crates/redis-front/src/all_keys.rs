@@ -48,6 +48,22 @@ pub(crate) async fn run(gateway: &Gateway, task: AllKeys, arguments: Arguments) 
     result.unwrap_or_else(|error| error)
 }
 
+/// What all keys that the command can return or count begin with, as they are stored.
+///
+/// # Errors
+/// If an argument is invalid.
+pub(crate) fn listed_prefix(task: AllKeys, mut arguments: Arguments) -> Result<Bytes, Refusal> {
+    let pattern = match task {
+        AllKeys::Scan => {
+            arguments.cursor()?;
+            wanted(&mut arguments)?.pattern
+        }
+        AllKeys::Match => arguments.pattern()?,
+        AllKeys::Count | AllKeys::Random | AllKeys::DeleteDatabase | AllKeys::DeleteAll => Bytes::new(),
+    };
+    Ok(stored_prefix(arguments.database, &pattern))
+}
+
 /// Where a key is in its partition, from 1 on.
 fn place(key: &[u8], count: PartitionCount) -> u64 {
     let [a, b, c, d, e, f, g, h, i, j, ..] = Position::of_key(key).0;

@@ -28,6 +28,7 @@ pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of r
 pub(crate) const RESERVED_PREFIX: &str = "ERR a string cannot begin with the bytes that mark a hash";
 
 /// The words of a request; the first is the command.
+#[derive(Clone)]
 pub(crate) struct Arguments {
     words: std::vec::IntoIter<Bytes>,
     /// In small letters.

@@ -1,37 +1,32 @@
 //! One client: reads commands, carries them out, and writes the replies in the order of the commands.
 //!
-//! Commands that a client sends without waiting for replies run at the same time, in its [`Pipeline`].
+//! P92 (pipelines): a command begins when the one before it has ended. Only the commands of a [run](RunKind) begin together.
 //!
 //! A client that does not read its replies is not read from, and is disconnected after a while.
 
 use crate::gateway::Answer;
-use crate::pipeline::{Ended, Pipeline};
-use crate::reply::{Protocol, Reply};
+use crate::reply::Reply;
 use crate::request_parser::{ProtocolError, RequestParser};
-use crate::session::{Begun, Session};
+use crate::session::{Begun, RunKind, Session};
 use bytes::{Buf, Bytes, BytesMut};
 use daemon::connections::Connection;
 use dispatcher::memory::{Held, STREAMS, UPLOADS};
-use futures::FutureExt;
-use std::future::poll_fn;
+use futures::{FutureExt, StreamExt};
 use std::io;
-use std::pin::pin;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Commands of one client that run at the same time.
-const RUNNING_MAX: usize = 64;
-/// The same for a new client, and after a large reply. Otherwise one client could hold all memory for replies.
-const RUNNING_MIN: usize = 4;
+/// Most commands in a run.
+const RUN_COMMANDS_MAX: usize = 64;
 /// How long the input of a client is discarded before its connection is closed.
 const LINGER: Duration = Duration::from_secs(1);
 /// Replies are written once there are so many bytes of them.
 const OUTPUT_BYTES: usize = 64 << 10;
 /// What is read at a time.
 const INPUT_BYTES: usize = 16 << 10;
-/// A larger command is only read when earlier ones have ended.
-const PIPELINED_BYTES_MAX: usize = 128 << 10;
+/// More input is only read when earlier commands have ended.
+const READ_AHEAD_BYTES_MAX: usize = 128 << 10;
 /// How long a client may take to read a part of its replies, or to send the rest of a command.
 const PATIENCE: Duration = Duration::from_secs(15);
 
@@ -49,13 +44,14 @@ struct Client {
     input_memory: Option<Held>,
     /// When the command of which a part has arrived must be complete.
     input_deadline: Option<Instant>,
-    /// The request that has ended a series of scripts.
+    /// For the input that was read while commands ran.
+    read_ahead_memory: Held,
+    /// The request that has ended a run.
     peeked: Option<Request>,
-    /// An understood command that waits for earlier ones.
-    next: Option<(Begun, Protocol)>,
-    running: Pipeline,
-    /// How many commands may run. Grows with each small reply.
-    window: usize,
+    /// The commands in the input have waited for earlier ones.
+    has_backlog: bool,
+    /// The client has closed its side. It may still wait for its replies.
+    has_sent_all: bool,
     output: BytesMut,
     output_memory: Held,
 }
@@ -72,10 +68,10 @@ pub(crate) async fn serve(connection: Connection, session: Session) -> io::Resul
         input: BytesMut::new(),
         input_memory: None,
         input_deadline: None,
+        read_ahead_memory: STREAMS.take(0),
         peeked: None,
-        next: None,
-        running: Pipeline::default(),
-        window: RUNNING_MIN,
+        has_backlog: false,
+        has_sent_all: false,
         output: BytesMut::new(),
         output_memory: STREAMS.take(0),
     };
@@ -85,72 +81,26 @@ pub(crate) async fn serve(connection: Connection, session: Session) -> io::Resul
 impl Client {
     async fn serve(mut self) -> io::Result<()> {
         loop {
-            let needs_input = self.begin_commands();
-            if self.running.is_empty() {
-                self.write().await?;
-                if self.session.is_closing {
-                    return self.close().await;
-                }
-                if needs_input && !self.read().await? {
-                    return Ok(());
-                }
-                continue;
-            }
-            self.input.reserve(INPUT_BYTES);
-            // The rest of a large command is left to `read`, which reserves memory for it.
-            tokio::select! {
-                biased;
-                () = poll_fn(|context| self.running.poll(context)) => {
-                    while self.output.len() < OUTPUT_BYTES
-                        && let Some((ended, protocol)) = self.running.pop()
-                    {
-                        self.end(ended, protocol);
-                    }
-                    self.write().await?;
-                }
-                read = self.connection.read_buf(&mut self.input), if needs_input && self.parser.bytes_begun() <= PIPELINED_BYTES_MAX => {
-                    // A client that has stopped sending may still wait for its replies.
-                    self.session.is_closing = read? == 0;
-                }
-            }
-        }
-    }
-
-    /// Begins all commands that can begin. Returns whether more input could change something.
-    fn begin_commands(&mut self) -> bool {
-        let mut has_notified = false;
-        while self.running.len() < self.window && self.output.len() < OUTPUT_BYTES {
-            if self.running.is_blocked() {
-                return false;
-            }
-            if let Some((command, _)) = &self.next
-                && self.running.delays(command)
-            {
-                return false;
-            }
-            if let Some((command, protocol)) = self.next.take() {
-                self.running.start(command, protocol);
-                continue;
-            }
-            if self.session.is_closing {
-                return false;
-            }
-            // Notifications queue behind running commands, so an invalidation never overtakes the value that it concerns.
-            if !std::mem::replace(&mut has_notified, true)
+            // No command runs now, so an invalidation never overtakes the value that it concerns.
+            if !self.session.is_closing
                 && let Some(messages) = self.session.notifications()
             {
-                self.reply(messages);
+                self.reply(&messages);
+            }
+            if self.session.is_closing {
+                self.write().await?;
+                return self.close().await;
+            }
+            if let Some(request) = self.take_request() {
+                let begun = self.understand(request);
+                self.finish(begun).await?;
                 continue;
             }
-            let Some(request) = self.take_request() else { return true };
-            let before = self.session.protocol;
-            self.session.set_pipelining(!self.running.is_empty() || !self.input.is_empty());
-            match self.understand(request) {
-                Begun::Done(reply) => self.reply(reply),
-                command => self.next = Some((command, before)),
+            self.write().await?;
+            if !self.read().await? {
+                return Ok(());
             }
         }
-        false
     }
 
     fn take_request(&mut self) -> Option<Request> {
@@ -159,21 +109,18 @@ impl Client {
         Some(request)
     }
 
+    fn has_input(&self) -> bool {
+        self.peeked.is_some() || !self.input.is_empty() || self.parser.bytes_begun() > 0
+    }
+
     fn understand(&mut self, request: Request) -> Begun {
+        let has_input = self.has_input();
+        self.session.set_pipelining(self.has_backlog || has_input);
         match request {
-            Ok(words) if self.session.runs_script(&words) => {
-                let mut calls = vec![words];
-                while calls.len() < self.window {
-                    match self.take_request() {
-                        Some(Ok(words)) if self.session.runs_script(&words) => calls.push(words),
-                        other => {
-                            self.peeked = other;
-                            break;
-                        }
-                    }
-                }
-                self.session.begin_scripts(calls)
-            }
+            Ok(words) if has_input => match self.session.run_kind(&words) {
+                Some(kind) => self.begin_run(kind, words),
+                None => self.session.begin(words),
+            },
             Ok(words) => self.session.begin(words),
             Err(ProtocolError::TooLarge) => self.session.refuse(TOO_LARGE.into()),
             Err(ProtocolError::Broken(what)) => {
@@ -183,39 +130,82 @@ impl Client {
         }
     }
 
-    /// Replies at once, or after the commands that still run.
-    fn reply(&mut self, reply: Reply) {
-        let protocol = self.session.protocol;
-        if self.running.is_empty() {
-            return reply.encode(protocol, &mut self.output);
+    /// Begins a command together with those of its kind that follow it.
+    fn begin_run(&mut self, kind: RunKind, first: Vec<Bytes>) -> Begun {
+        let mut requests = vec![first];
+        while requests.len() < RUN_COMMANDS_MAX {
+            match self.take_request() {
+                Some(Ok(words)) if self.session.run_kind(&words) == Some(kind) => requests.push(words),
+                other => {
+                    self.peeked = other;
+                    break;
+                }
+            }
         }
-        self.running.start(Begun::Done(reply), protocol);
+        self.session.begin_run(kind, requests)
     }
 
-    /// The first of the running commands has ended.
-    fn end(&mut self, ended: Ended, protocol: Protocol) {
-        let before = self.output.len();
-        match ended {
-            Ended::Answered(Answer { reply, memory: _until_copied }) => reply.encode(protocol, &mut self.output),
-            Ended::Update(update) => update(&mut self.session).encode(protocol, &mut self.output),
+    /// Carries out what has begun, and replies.
+    async fn finish(&mut self, begun: Begun) -> io::Result<()> {
+        match begun {
+            Begun::Done(reply) => {
+                self.reply(&reply);
+                if self.output.len() < OUTPUT_BYTES {
+                    return Ok(());
+                }
+            }
+            Begun::Answer(running) => {
+                let answer = self.wait_for(running).await?;
+                self.answer(answer);
+            }
+            Begun::Answers(mut answers) => {
+                while let Some(answer) = self.wait_for(answers.next()).await? {
+                    self.answer(answer);
+                    self.write().await?;
+                }
+            }
+            Begun::Update(running) => {
+                let update = self.wait_for(running).await?;
+                let reply = update(&mut self.session);
+                self.reply(&reply);
+            }
         }
-        let is_large = self.output.len() - before > OUTPUT_BYTES;
-        self.window = if is_large { RUNNING_MIN } else { RUNNING_MAX.min(self.window + 1) };
-        self.output_memory.set(self.output.len());
+        self.write().await
     }
 
-    /// Writes the output. Running commands go on meanwhile, so that they keep their deadlines.
+    /// Reads on meanwhile, so that the next run is longer. The rest of a large command is left to `read`, which reserves memory.
+    async fn wait_for<T>(&mut self, mut running: impl Future<Output = T> + Unpin) -> io::Result<T> {
+        loop {
+            let reads = !self.has_sent_all && self.input.len() + self.parser.bytes_begun() < READ_AHEAD_BYTES_MAX;
+            if reads {
+                self.input.reserve(INPUT_BYTES);
+            }
+            tokio::select! {
+                biased;
+                ended = &mut running => {
+                    self.has_backlog = self.has_input();
+                    return Ok(ended);
+                }
+                read = self.connection.read_buf(&mut self.input), if reads => {
+                    self.has_sent_all = read? == 0;
+                    self.read_ahead_memory.set(self.input.len());
+                }
+            }
+        }
+    }
+
+    fn reply(&mut self, reply: &Reply) {
+        reply.encode(self.session.protocol, &mut self.output);
+    }
+
+    fn answer(&mut self, Answer { reply, memory: _until_copied }: Answer) {
+        self.reply(&reply);
+    }
+
     async fn write(&mut self) -> io::Result<()> {
         if !self.output.is_empty() {
-            let mut sending = pin!(send(&mut self.connection, &mut self.output));
-            poll_fn(|context| {
-                let sent = sending.as_mut().poll(context);
-                if sent.is_pending() {
-                    let _leave_later = self.running.poll(context);
-                }
-                sent
-            })
-            .await?;
+            self.output_memory.set(self.output.len());
+            send(&mut self.connection, &mut self.output).await?;
         }
         if self.output.capacity() > 2 * OUTPUT_BYTES {
             self.output = BytesMut::new();
@@ -233,6 +223,10 @@ impl Client {
 
     /// Waits for more input or a notification. Returns `false` if the client has left.
     async fn read(&mut self) -> io::Result<bool> {
+        if self.has_sent_all {
+            return Ok(false);
+        }
+        self.read_ahead_memory.set(0);
         let begun = self.parser.bytes_begun();
         if begun == 0 && self.input.is_empty() {
             (self.input_memory, self.input_deadline) = (None, None);
@@ -249,7 +243,7 @@ impl Client {
             && let Err(denied) = self.session.check_user()
         {
             self.session.is_closing = true;
-            self.reply(denied);
+            self.reply(&denied);
             return Ok(true);
         }
         // A command must arrive completely, because its memory is taken from others.

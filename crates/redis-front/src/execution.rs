@@ -12,6 +12,9 @@ use types::{Excerpt, OperationResult, TransactionOperation};
 
 /// Carries out a single command.
 pub(crate) async fn run(gateway: &Gateway, plan: Plan) -> Result<Answer, Reply> {
+    if plan.steps.is_empty() {
+        return Ok((plan.reply)(Vec::new()).into());
+    }
     if plan.rewrite.is_some() {
         let (replies, memory) = Box::pin(optimistic::run(gateway, Vec::new(), &[plan])).await?;
         return Ok(Answer { reply: replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Null), memory });

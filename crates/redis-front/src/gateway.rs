@@ -9,12 +9,13 @@
 //! again, with the writes that have succeeded.
 
 use crate::reply::Reply;
+use crate::waits::{WAIT_MAX, Waits};
 use bytes::Bytes;
 use daemon::gate::Principal;
 use dispatcher::memory::Held;
 use dispatcher::{Answered, Backoff, Dispatcher, KeyCount, KeySearch, Operation, Patience, Status};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::access::Action;
@@ -47,26 +48,38 @@ pub(crate) struct Settings {
     pub(crate) may_delete_all: bool,
 }
 
+/// A large transaction gets more time.
+#[derive(Clone, Copy)]
+enum Size {
+    Small,
+    Large,
+}
+
 /// The way for one client.
 pub(crate) struct Gateway {
     dispatcher: Arc<Dispatcher>,
     pub(crate) settings: Settings,
     /// Who the client is.
     principal: Principal,
-    /// The client sends commands without waiting for replies.
-    is_pipelining: AtomicBool,
+    /// Shared by all gateways of the connection.
+    waits: Arc<Waits>,
     /// Replaces the usual time for each call.
     deadline: Option<Instant>,
 }
 
 impl Gateway {
-    pub(crate) fn new(dispatcher: Arc<Dispatcher>, settings: Settings, principal: Principal) -> Gateway {
-        Gateway { dispatcher, settings, principal, is_pipelining: AtomicBool::new(false), deadline: None }
+    pub(crate) fn new(
+        dispatcher: Arc<Dispatcher>,
+        settings: Settings,
+        principal: Principal,
+        waits: Arc<Waits>,
+    ) -> Gateway {
+        Gateway { dispatcher, settings, principal, waits, deadline: None }
     }
 
     /// The same way for another client.
     pub(crate) fn for_principal(&self, principal: Principal) -> Gateway {
-        Gateway::new(self.dispatcher.clone(), self.settings, principal)
+        Gateway::new(self.dispatcher.clone(), self.settings, principal, self.waits.clone())
     }
 
     /// The same way for a command whose calls must all end by this time.
@@ -78,8 +91,8 @@ impl Gateway {
         &self.principal
     }
 
-    pub(crate) fn set_pipelining(&self, is_pipelining: bool) {
-        self.is_pipelining.store(is_pipelining, Ordering::Relaxed);
+    pub(crate) fn waits(&self) -> &Waits {
+        &self.waits
     }
 
     pub(crate) fn peers(&self) -> Vec<dispatcher::Peer> {
@@ -137,9 +150,34 @@ impl Gateway {
     /// # Errors
     /// The reply that says why there is no answer.
     pub(crate) async fn call(&self, operation: Operation) -> Result<(dispatcher::Answer, Held), Reply> {
-        let is_large = matches!(&operation, Operation::Transact(transaction, _) if !transaction.is_small());
-        let Answered { result, memory, .. } =
-            self.dispatcher.call(&self.principal, operation, self.patience(is_large)).await;
+        let size = match operation.transaction() {
+            Some(transaction) if !transaction.is_small() => Size::Large,
+            _ => Size::Small,
+        };
+        match self.waits.is_pipelining() {
+            // Boxed, so that the future of a plain command stays small.
+            true => Box::pin(self.call_in_pipeline(operation, size)).await,
+            false => self.dispatch(operation, self.patience(size)).await,
+        }
+    }
+
+    /// As [`Gateway::call`], for commands that can still go one by one. Only a lost answer leads to another attempt.
+    pub(crate) async fn try_call(&self, operation: Operation) -> Result<(dispatcher::Answer, Held), Reply> {
+        let partitions = operation.partitions(self.partition_count()?);
+        let patience = Patience { is_optional: true, ..self.patience_of(WAIT_MAX) };
+        self.waits.watch(&self.principal, &partitions, self.dispatch(operation, patience)).await
+    }
+
+    async fn call_in_pipeline(&self, operation: Operation, size: Size) -> Result<(dispatcher::Answer, Held), Reply> {
+        let partitions = self.partition_count().map(|count| operation.partitions(count)).unwrap_or_default();
+        if let Some(silent) = self.waits.silent_among(&partitions).await.first() {
+            return Err(no_answer_from(*silent));
+        }
+        self.waits.watch(&self.principal, &partitions, self.dispatch(operation, self.patience(size))).await
+    }
+
+    async fn dispatch(&self, operation: Operation, patience: Patience) -> Result<(dispatcher::Answer, Held), Reply> {
+        let Answered { result, memory, .. } = self.dispatcher.call(&self.principal, operation, patience).await;
         result.map(|answer| (answer, memory)).map_err(|failed| self.reply_to(failed))
     }
 
@@ -153,17 +191,22 @@ impl Gateway {
     /// # Errors
     /// As [`Gateway::call`].
     pub(crate) async fn next_keys(&self, search: &mut KeySearch<'_>) -> Result<Option<Vec<Vec<Bytes>>>, Reply> {
-        search.next_round(self.patience(false)).await.map_err(|failed| self.reply_to(failed))
+        let round = search.next_round(self.patience(Size::Small));
+        self.waits.watch(&self.principal, &BTreeSet::new(), round).await.map_err(|failed| self.reply_to(failed))
     }
 
-    fn patience(&self, is_large: bool) -> Patience {
-        let time = match self.deadline {
-            Some(deadline) => deadline - Instant::now(),
-            None if is_large || self.is_pipelining.load(Ordering::Relaxed) => BULK_ANSWER_MAX,
-            None => ANSWER_MAX,
-        };
+    fn patience(&self, size: Size) -> Patience {
+        let left = self.deadline.map(|deadline| deadline - Instant::now());
+        self.patience_of(match size {
+            Size::Large => left.unwrap_or(BULK_ANSWER_MAX),
+            Size::Small if self.waits.is_pipelining() => self.waits.wait_max().min(left.unwrap_or(Duration::MAX)),
+            Size::Small => left.unwrap_or(ANSWER_MAX),
+        })
+    }
+
+    fn patience_of(&self, time: Duration) -> Patience {
         let for_slow_disks = (self.dispatcher.node.write_time() * WRITES_PER_ANSWER).min(BULK_ANSWER_MAX);
-        Patience { retries: time, answer: time.max(for_slow_disks) }
+        Patience { retries: time, answer: time.max(for_slow_disks), is_optional: false }
     }
 
     fn reply_to(&self, dispatcher::Failure { code, message, .. }: dispatcher::Failure) -> Reply {
@@ -171,6 +214,11 @@ impl Gateway {
         let is_anonymous = code == ErrorCode::Refused && !principal.is_unlimited() && principal.is_unknown();
         if is_anonymous { Reply::error(format!("NOAUTH {message}")) } else { failure(code, &message) }
     }
+}
+
+/// The reply to a command that was not sent.
+pub(crate) fn no_answer_from(partition: PartitionId) -> Reply {
+    failure(ErrorCode::Unavailable, &format!("{partition} doesn't answer; see dhtctl status"))
 }
 
 /// The reply to a command that was not done, or whose outcome is unknown.

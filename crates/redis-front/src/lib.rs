@@ -12,7 +12,8 @@
 //! | | |
 //! | --- | --- |
 //! | `connection` | reads commands and writes replies; `session` is what it remembers, with the `queue` of `MULTI` |
-//! | `pipeline` | which commands run at the same time, and the order of their replies |
+//! | `pipeline` | carries out the commands that a client sends in a row, in order; `run_queue` and `traffic` decide which share a request |
+//! | `waits` | how long a pipeline waits for partitions; `outages` finds those that don't answer |
 //! | `commands` | the list of all commands, and one file for each family |
 //! | `all_keys` | `SCAN` and others that concern all partitions |
 //! | `notifications` | keyspace notifications and `CLIENT TRACKING` |
@@ -34,18 +35,22 @@ mod gateway;
 mod glob;
 mod notifications;
 mod optimistic;
+mod outages;
 mod pipeline;
 mod plan;
 mod queue;
 mod reply;
 mod request_parser;
+mod run_queue;
 mod scripts;
 mod server_info;
 mod session;
 mod single_request;
 mod statistics;
 mod steps;
+mod traffic;
 mod unknown_commands;
+mod waits;
 mod watched_keys;
 
 use daemon::connections::{self, Limits};
@@ -54,6 +59,8 @@ use dispatcher::Dispatcher;
 use futures::StreamExt;
 use gateway::{Gateway, Settings};
 use notifications::{Hub, Subscriptions};
+use outages::Outages;
+use pipeline::Pipeline;
 use scripts::Scripts;
 use session::Session;
 use statistics::Statistics;
@@ -65,6 +72,8 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
+use traffic::Traffic;
+use waits::Waits;
 
 /// Applications keep connections open that they seldom use.
 const LIMITS: Limits = Limits {
@@ -98,6 +107,7 @@ pub async fn serve(
 ) {
     let hub = Arc::new(Hub::new(dispatcher.cluster.clone()));
     let (scripts, statistics) = (Arc::new(Scripts::default()), Arc::new(Statistics::default()));
+    let (outages, traffic) = (Arc::new(Outages::new(dispatcher.clone(), stop.clone())), Arc::new(Traffic::default()));
     let settings = Settings { port: port.number(), may_delete_all: port.may_delete_all };
     let mut clients = JoinSet::new();
     let mut accepted = pin!(connections::accept(port.listener, LIMITS, credentials, gate.audit()).enumerate());
@@ -112,12 +122,13 @@ pub async fn serve(
                     let (scripts, statistics) = (scripts.clone(), statistics.clone());
                     let (dispatcher, gate, id) = (dispatcher.clone(), gate.clone(), number as u64 + 1);
                     let subscriptions = Subscriptions::new(hub.clone(), id);
+                    let (waits, pipeline) = (Arc::new(Waits::new(outages.clone())), Pipeline::new(traffic.clone()));
                     let serving = async move {
                         // After the first byte, it is known whose certificate the client has.
                         connection.first_byte().await?;
                         let handle = connection.connect_info();
-                        let gateway = Gateway::new(dispatcher, settings, gate.principal_on(&handle));
-                        let session = Session::new(Arc::new(gateway), handle, subscriptions, scripts, statistics, id);
+                        let gateway = Arc::new(Gateway::new(dispatcher, settings, gate.principal_on(&handle), waits));
+                        let session = Session::new(gateway, pipeline, handle, subscriptions, scripts, statistics, id);
                         connection::serve(connection, session).await
                     };
                     clients.spawn(async move {

@@ -1,116 +1,157 @@
-//! The commands of one client that run at the same time. They end in any order, and leave in the order in which they came.
+//! P92 (pipelines): carries out a *run*, the reads or the writes that a client has sent in a row, in their order.
 //!
-//! Commands for different keys may run together. Those for the same key run one after the other, so they take effect in order.
+//! Commands can always go one by one. Several at the front of the run take effect at one instant instead, if that is faster:
+//!
+//! | | in one partition | in several |
+//! | --- | --- | --- |
+//! | reads | one request | two rounds; the commands before the first changed key are answered |
+//! | writes | one entry in the log | one transaction, after a probe of its partitions |
+//!
+//! Such an attempt is never repeated. If it has done nothing, the commands go one by one, and each gets its own reply.
 
-use crate::gateway::Answer;
-use crate::reply::Protocol;
-use crate::session::{Begun, Update};
-use futures::FutureExt;
-use futures::future::BoxFuture;
-use rustc_hash::{FxBuildHasher, FxHashSet};
-use std::collections::VecDeque;
-use std::hash::BuildHasher;
-use std::task::{Context, Poll};
+use crate::execution;
+use crate::gateway::{Answer, Gateway, no_answer_from};
+use crate::plan::Plan;
+use crate::reply::Reply;
+use crate::run_queue::{Access, Queued, RunQueue};
+use crate::steps::inspected;
+use crate::traffic::Traffic;
+use dispatcher::memory::Held;
+use futures::stream::{self, BoxStream, StreamExt};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use types::PartitionId;
 
-/// An idle connection keeps room for so many commands.
-const IDLE_CAPACITY: usize = 4;
+/// Values of more bytes are not worth reading twice.
+const READ_TWICE_BYTES_MAX: usize = 256 << 10;
+/// How often the number of commands doubles that go one by one after a setback.
+const DOUBLINGS_MAX: u32 = 5;
 
-/// A command that has ended.
-pub(crate) enum Ended {
-    Answered(Answer),
-    Update(Update),
-}
-
-enum Stage {
-    Answering(BoxFuture<'static, Answer>),
-    Updating(BoxFuture<'static, Update>),
-    Ended(Ended),
-}
-
-struct Running {
-    stage: Stage,
-    /// How many of [`Pipeline::keys`] are its own.
-    key_count: usize,
-    /// Later commands wait.
-    is_alone: bool,
-    /// What the client understood when it sent the command.
-    protocol: Protocol,
-}
-
-#[derive(Default)]
+/// What a connection remembers from one run to the next.
 pub(crate) struct Pipeline {
-    running: VecDeque<Running>,
-    /// The hashes of their keys, in the same order. Two keys with the same hash only cause a needless wait.
-    keys: VecDeque<u64>,
-    /// The same as a set. No two commands share one.
-    busy: FxHashSet<u64>,
+    traffic: Arc<Traffic>,
+    setbacks: Mutex<Setbacks>,
+}
+
+/// Attempts that fail cost time. So they become rarer while they keep failing.
+#[derive(Default)]
+struct Setbacks {
+    recent: u32,
+    /// So many commands go one by one before the next attempt.
+    one_by_one: usize,
 }
 
 impl Pipeline {
-    pub(crate) fn len(&self) -> usize {
-        self.running.len()
+    pub(crate) fn new(traffic: Arc<Traffic>) -> Pipeline {
+        Pipeline { traffic, setbacks: Mutex::default() }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.running.is_empty()
+    fn setbacks(&self) -> MutexGuard<'_, Setbacks> {
+        self.setbacks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the next command must not even be understood yet.
-    pub(crate) fn is_blocked(&self) -> bool {
-        self.running.back().is_some_and(|last| last.is_alone)
-    }
-
-    /// Whether the command has to wait for earlier ones.
-    pub(crate) fn delays(&self, command: &Begun) -> bool {
-        let is_busy = |key| self.busy.contains(&FxBuildHasher.hash_one(key));
-        !self.is_empty() && (command.is_alone() || command.keys().iter().any(is_busy))
-    }
-
-    /// Starts a command that nothing [delays](Pipeline::delays).
-    pub(crate) fn start(&mut self, command: Begun, protocol: Protocol) {
-        let (key_count, is_alone) = (command.keys().len(), command.is_alone());
-        for hash in command.keys().iter().map(|key| FxBuildHasher.hash_one(key)) {
-            self.keys.push_back(hash);
-            self.busy.insert(hash);
-        }
-        let stage = match command {
-            Begun::Done(reply) => Stage::Ended(Ended::Answered(reply.into())),
-            Begun::Keys(_, answer) | Begun::Alone(answer) => Stage::Answering(answer),
-            Begun::Update(update) => Stage::Updating(update),
-        };
-        self.running.push_back(Running { stage, key_count, is_alone, protocol });
-    }
-
-    /// Lets all commands make progress. Ready if the first one has ended.
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        for Running { stage, .. } in &mut self.running {
-            let ended = match stage {
-                Stage::Answering(answer) => answer.poll_unpin(context).map(Ended::Answered),
-                Stage::Updating(update) => update.poll_unpin(context).map(Ended::Update),
-                Stage::Ended(_) => continue,
-            };
-            if let Poll::Ready(ended) = ended {
-                *stage = Stage::Ended(ended);
-            }
-        }
-        if self.running.front().is_some_and(Running::has_ended) { Poll::Ready(()) } else { Poll::Pending }
-    }
-
-    /// Removes the first command, if it has ended.
-    pub(crate) fn pop(&mut self) -> Option<(Ended, Protocol)> {
-        let Running { stage, key_count, protocol, .. } = self.running.pop_front_if(|first| first.has_ended())?;
-        for hash in self.keys.drain(..key_count) {
-            self.busy.remove(&hash);
-        }
-        if self.running.is_empty() {
-            self.running.shrink_to(IDLE_CAPACITY);
-        }
-        if let Stage::Ended(ended) = stage { Some((ended, protocol)) } else { None }
+    /// The replies to these commands. Nothing happens while the stream is not polled.
+    pub(crate) fn run(self: Arc<Self>, gateway: Arc<Gateway>, plans: Vec<Plan>) -> BoxStream<'static, Answer> {
+        let queue = RunQueue::new(plans, gateway.partition_count().ok(), &self.traffic);
+        let run = Run { pipeline: self, gateway, queue };
+        stream::unfold(run, |mut run| async move { run.answer_first().await.map(|answer| (answer, run)) }).boxed()
     }
 }
 
-impl Running {
-    fn has_ended(&self) -> bool {
-        matches!(self.stage, Stage::Ended(_))
+struct Run {
+    pipeline: Arc<Pipeline>,
+    gateway: Arc<Gateway>,
+    queue: RunQueue,
+}
+
+/// The result of an attempt.
+#[derive(Default)]
+struct Attempted {
+    /// For the first commands. The others have done nothing.
+    replies: Vec<Reply>,
+    memory: Vec<Held>,
+    was_wasteful: bool,
+}
+
+impl Run {
+    /// Carries out one or more commands. `None` at the end of the run.
+    async fn answer_first(&mut self) -> Option<Answer> {
+        if let Some(answer) = self.answer_several().await {
+            return Some(answer);
+        }
+        let plan = self.queue.pop()?;
+        Some(execution::run(&self.gateway, plan).await.unwrap_or_else(Answer::from))
+    }
+
+    async fn answer_several(&mut self) -> Option<Answer> {
+        {
+            let mut setbacks = self.pipeline.setbacks();
+            if setbacks.one_by_one > 0 {
+                setbacks.one_by_one -= 1;
+                return None;
+            }
+        }
+        let (access, commands) = self.queue.sharing(&self.pipeline.traffic)?;
+        let count = commands.len();
+        let Attempted { replies, memory, was_wasteful } = Box::pin(attempt(&self.gateway, access, commands)).await;
+        let mut setbacks = self.pipeline.setbacks();
+        if was_wasteful || replies.len() < count {
+            setbacks.one_by_one = count << setbacks.recent;
+            setbacks.recent = DOUBLINGS_MAX.min(setbacks.recent + 1);
+        } else {
+            setbacks.recent = setbacks.recent.saturating_sub(1);
+        }
+        self.queue.remove_first(replies.len());
+        (!replies.is_empty()).then_some(Answer { reply: Reply::Several(replies), memory })
+    }
+}
+
+/// Commands whose partition doesn't answer are refused, and the others carried out together.
+async fn attempt(gateway: &Gateway, access: Access, commands: &[Queued]) -> Attempted {
+    let partitions: BTreeSet<PartitionId> = commands.iter().flat_map(|it| it.partitions.iter().copied()).collect();
+    let is_spread = partitions.len() > 1;
+    let silent = match access {
+        // A transaction whose home can't commit would leave its keys locked in all other partitions.
+        Access::Write if is_spread => gateway.waits().probe(gateway.principal(), &partitions).await,
+        _ => gateway.waits().silent_among(&partitions).await,
+    };
+    let silent_partition = |command: &Queued| command.partitions.iter().copied().find(|it| silent.contains(it));
+    let plans: Vec<&Plan> = commands.iter().filter(|it| silent_partition(it).is_none()).map(|it| &it.plan).collect();
+    let mut attempted = match access {
+        _ if plans.is_empty() => Attempted::default(),
+        Access::Read => read(gateway, &plans, is_spread).await,
+        Access::Write => write(gateway, &plans).await,
+    };
+    let mut replies = attempted.replies.into_iter();
+    let reply = |command: &Queued| silent_partition(command).map(no_answer_from).or_else(|| replies.next());
+    attempted.replies = commands.iter().map_while(reply).collect();
+    attempted
+}
+
+async fn read(gateway: &Gateway, plans: &[&Plan], is_spread: bool) -> Attempted {
+    let keys: Vec<_> = plans.iter().flat_map(|plan| &plan.steps).map(|step| step.key().clone()).collect();
+    let Ok((found, memory)) = gateway.read_unchanged(&keys).await else { return Attempted::default() };
+    let reply = |plan: &&Plan| {
+        let results: Option<Vec<_>> = plan.steps.iter().map(|step| found.get(step.key()).map(inspected)).collect();
+        results.map(&plan.reply)
+    };
+    let replies: Vec<Reply> = plans.iter().map_while(reply).collect();
+    let bytes: usize = found.values().map(|key| inspected(key).value_bytes()).sum();
+    Attempted { replies, memory, was_wasteful: is_spread && bytes > READ_TWICE_BYTES_MAX }
+}
+
+async fn write(gateway: &Gateway, plans: &[&Plan]) -> Attempted {
+    let steps = plans.iter().flat_map(|plan| plan.steps.iter().cloned()).collect();
+    match gateway.try_to_write(steps).await {
+        Ok((results, memory)) => {
+            let mut results = results.into_iter();
+            let replies = plans.iter().map(|plan| (plan.reply)(results.by_ref().take(plan.steps.len()).collect()));
+            Attempted { replies: replies.collect(), memory, was_wasteful: false }
+        }
+        // P29 (honest outcomes): the commands may have taken effect, so they must not run again.
+        Err(error) if error.is_unknown() => {
+            Attempted { replies: vec![error; plans.len()], memory: Vec::new(), was_wasteful: true }
+        }
+        Err(_) => Attempted::default(),
     }
 }

@@ -95,6 +95,11 @@ impl Reply {
         Reply::Strings { count, encoded: encoded.freeze(), is_map }
     }
 
+    /// Whether it says that its command may have taken effect.
+    pub(crate) fn is_unknown(&self) -> bool {
+        matches!(self, Reply::Error(why) if ErrorKind::of(why) == ErrorKind::Unknown)
+    }
+
     /// Its size, about.
     pub(crate) fn bytes(&self) -> usize {
         match self {

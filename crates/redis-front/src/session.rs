@@ -7,6 +7,8 @@ use crate::commands::{self, Command, Task, Word};
 use crate::execution;
 use crate::gateway::{Answer, Gateway};
 use crate::notifications::Subscriptions;
+use crate::pipeline::Pipeline;
+use crate::plan::Plan;
 use crate::queue::Queue;
 use crate::reply::{Protocol, Reply};
 use crate::scripts::{Scripts, Work};
@@ -20,34 +22,33 @@ use daemon::gate::Principal;
 use dispatcher::Database;
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
+use futures::stream::BoxStream;
 use std::sync::Arc;
 use types::access::{Sender, Token};
 
-/// A command that has been understood.
+/// A command that has been understood. The next one is understood only when this one has ended.
 pub(crate) enum Begun {
     /// Here is the reply.
     Done(Reply),
-    /// It reads or writes these keys. Earlier commands for the same keys come first.
-    Keys(Vec<Bytes>, BoxFuture<'static, Answer>),
-    /// Earlier commands come first, and later ones wait.
-    Alone(BoxFuture<'static, Answer>),
-    /// As `Alone`, for a command whose result the session has to remember.
+    Answer(BoxFuture<'static, Answer>),
+    /// Several commands, which are answered in order.
+    Answers(BoxStream<'static, Answer>),
+    /// A command whose result the session has to remember.
     Update(BoxFuture<'static, Update>),
 }
 
 /// Stores the result of a command in the session, and returns the reply.
 pub(crate) type Update = Box<dyn FnOnce(&mut Session) -> Reply + Send>;
 
+/// Commands of the same kind that a client sends in a row are a *run*, and begin together.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RunKind {
+    Reads,
+    Writes,
+    Scripts,
+}
+
 impl Begun {
-    /// Whether it must be the only command that runs.
-    pub(crate) fn is_alone(&self) -> bool {
-        matches!(self, Begun::Alone(_) | Begun::Update(_))
-    }
-
-    pub(crate) fn keys(&self) -> &[Bytes] {
-        if let Begun::Keys(keys, _) = self { keys } else { &[] }
-    }
-
     fn update<T: Send + 'static>(
         running: impl Future<Output = T> + Send + 'static,
         store: impl FnOnce(&mut Session, T) -> Reply + Send + 'static,
@@ -60,6 +61,7 @@ pub(crate) struct Session {
     gateway: Arc<Gateway>,
     /// The gateway before `AUTH`.
     unnamed: Arc<Gateway>,
+    pipeline: Arc<Pipeline>,
     connection: ConnectionHandle,
     scripts: Arc<Scripts>,
     statistics: Arc<Statistics>,
@@ -79,6 +81,7 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn new(
         gateway: Arc<Gateway>,
+        pipeline: Pipeline,
         connection: ConnectionHandle,
         subscriptions: Subscriptions,
         scripts: Arc<Scripts>,
@@ -88,6 +91,7 @@ impl Session {
         Session {
             unnamed: gateway.clone(),
             gateway,
+            pipeline: Arc::new(pipeline),
             connection,
             scripts,
             statistics,
@@ -116,23 +120,45 @@ impl Session {
         Begun::Done(refusal.into())
     }
 
-    /// Whether this request is for [`Session::begin_scripts`].
-    pub(crate) fn runs_script(&self, words: &[Bytes]) -> bool {
-        self.queue.is_none() && commands::find(&words[0]).is_some_and(|it| matches!(it.task, Task::Script { .. }))
+    /// `None` if the request can't be a part of a run.
+    pub(crate) fn run_kind(&self, words: &[Bytes]) -> Option<RunKind> {
+        let command = commands::find(&words[0]).filter(|_| self.queue.is_none())?;
+        match command.task {
+            Task::Keys(_) if command.writes => Some(RunKind::Writes),
+            Task::Keys(_) => Some(RunKind::Reads),
+            Task::Script { .. } => Some(RunKind::Scripts),
+            Task::AllKeys(_) | Task::Connection(_) => None,
+        }
     }
 
-    /// Begins scripts that the client has sent in a row. A script may touch any key, so other commands wait.
-    pub(crate) fn begin_scripts(&mut self, requests: Vec<Vec<Bytes>>) -> Begun {
-        let works = requests.into_iter().map(|words| match self.admit(words) {
-            Ok((command, arguments)) => self.scripts.work(command, arguments),
-            Err(refusal) => refusal.into(),
-        });
-        let works = works.collect();
-        Begun::Alone(self.scripts.clone().run_series(self.gateway.clone(), works).boxed())
+    /// Begins requests that all have this [kind](Session::run_kind).
+    pub(crate) fn begin_run(&mut self, kind: RunKind, requests: Vec<Vec<Bytes>>) -> Begun {
+        let work = |words| self.admit(words).and_then(|(command, arguments)| self.work(command, arguments));
+        let works: Vec<Work> = requests.into_iter().map(work).map(|work| work.unwrap_or_else(Work::from)).collect();
+        let gateway = self.gateway.clone();
+        Begun::Answers(match kind {
+            RunKind::Scripts => self.scripts.clone().run_series(gateway, works),
+            _ => self.pipeline.clone().run(gateway, works.into_iter().filter_map(Work::into_plan).collect()),
+        })
+    }
+
+    /// For a script, or a command that names its keys, outside of a transaction.
+    fn work(&self, command: &Command, arguments: Arguments) -> Result<Work, Refusal> {
+        match command.task {
+            Task::Keys(plan) => self.checked(command, plan(arguments)?).map(Work::Command),
+            _ => Ok(self.scripts.work(command, arguments)),
+        }
+    }
+
+    fn checked(&self, command: &Command, plan: Plan) -> Result<Plan, Refusal> {
+        if let [step] = &plan.steps[..] {
+            self.scripts.failures.check(command.name, step.key())?;
+        }
+        Ok(plan)
     }
 
     pub(crate) fn set_pipelining(&self, is_pipelining: bool) {
-        self.gateway.set_pipelining(is_pipelining);
+        self.gateway.waits().set_pipelining(is_pipelining);
     }
 
     /// The messages that wait for the client. If some were lost, an error, and the connection ends.
@@ -187,22 +213,20 @@ impl Session {
         Ok(match (command.task, &mut self.queue) {
             (Task::Keys(plan), Some(queue)) => Begun::Done(queue.push(Work::Command(plan(arguments)?))?),
             (Task::Keys(plan), None) => {
-                let plan = plan(arguments)?;
-                let keys: Vec<_> = plan.steps.iter().map(|step| step.key().clone()).collect();
-                self.scripts.failures.check(command.name, &keys)?;
+                let plan = self.checked(command, plan(arguments)?)?;
                 let running = async move { execution::run(&gateway, plan).await.unwrap_or_else(Answer::from) };
-                Begun::Keys(keys, running.boxed())
+                Begun::Answer(running.boxed())
             }
             (Task::Script { .. }, queue) => {
                 let work = self.scripts.work(command, arguments);
                 match queue {
                     Some(queue) => Begun::Done(queue.push(work)?),
-                    None => Begun::Alone(self.scripts.clone().run_series(gateway, vec![work]).boxed()),
+                    None => Begun::Answers(self.scripts.clone().run_series(gateway, vec![work])),
                 }
             }
             (Task::AllKeys(_), Some(_)) => return Err(not_in_transaction(command)),
             (Task::AllKeys(task), None) => {
-                Begun::Alone(async move { all_keys::run(&gateway, task, arguments).await.into() }.boxed())
+                Begun::Answer(async move { all_keys::run(&gateway, task, arguments).await.into() }.boxed())
             }
             (Task::Connection(word), _) => self.begin_word(command, word, arguments)?,
         })
@@ -254,7 +278,7 @@ impl Session {
                 return Ok(Begun::update(starting, |session, started| session.subscriptions.tracked(started)));
             }
             Word::Script if self.queue.is_none() && arguments.len() == 2 && arguments.skip("LOAD") => {
-                return Ok(Begun::Alone(self.scripts.clone().load(arguments.word()?).boxed()));
+                return Ok(Begun::Answer(self.scripts.clone().load(arguments.word()?).boxed()));
             }
             Word::Info if self.queue.is_none() => {
                 let counting = server_info::wants_keys(arguments)
@@ -277,12 +301,11 @@ impl Session {
         let Queue { works, database, .. } = self.queue.take().ok_or("ERR EXEC without MULTI")?;
         let watched = std::mem::take(&mut self.watched);
         let works = works.ok_or("EXECABORT Transaction discarded because of previous errors.")?;
-        let keys = works.iter().flat_map(Work::keys).chain(watched.keys().cloned()).collect();
-        let (gateway, has_script) = (self.gateway.clone(), works.iter().any(Work::is_script));
+        let gateway = self.gateway.clone();
         let running =
             async move { execution::run_together(&gateway, watched, works).await.unwrap_or_else(Answer::from) };
         if database == self.database {
-            return Ok(if has_script { Begun::Alone(running.boxed()) } else { Begun::Keys(keys, running.boxed()) });
+            return Ok(Begun::Answer(running.boxed()));
         }
         Ok(Begun::update(running, move |session, answer| {
             if matches!(answer.reply, Reply::List(_)) {

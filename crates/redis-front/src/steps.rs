@@ -11,13 +11,16 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use types::limits::TRANSACTION_READ_BYTES_MAX;
 use types::{
-    Condition, Excerpt, OnFailure, OperationResult, PartitionCount, PartitionId, Transaction, TransactionOperation,
+    Condition, ErrorCode, Excerpt, ListedRange, OnFailure, OperationResult, PartitionCount, PartitionId, Seq,
+    Transaction, TransactionOperation,
 };
 
 /// How often keys of several partitions are read without locks before they are locked.
 const UNLOCKED_READS_MAX: usize = 5;
 /// Partitions that one command reads at the same time.
 const PARTITIONS_AT_ONCE: usize = 16;
+/// Two such readings of a key don't show that it was unchanged between them.
+const UNSETTLED: KeyVersion = KeyVersion::Absent { since: None };
 
 pub(crate) const REPLY_TOO_LARGE: &str = "ERR the reply would be larger than 8 MiB; ask for fewer keys";
 
@@ -86,12 +89,51 @@ impl Gateway {
     ) -> Result<(Option<Vec<OperationResult>>, Vec<Held>), Reply> {
         let count = then.len();
         let transaction = Transaction { conditions, then, ..Transaction::default() };
-        match self.call(Operation::Transact(transaction, OnFailure::Continue)).await? {
-            (Answer::Transacted { outcome, .. }, memory) if !outcome.succeeded || outcome.results.len() == count => {
-                Ok((outcome.succeeded.then_some(outcome.results), vec![memory]))
-            }
-            (other, _) => Err(unexpected(&other)),
+        results_of(self.call(Operation::Transact(transaction, OnFailure::Continue)).await?, count)
+    }
+
+    /// Carries out the steps if the conditions hold and the ranges are unchanged, and returns whether it did.
+    pub(crate) async fn commit(
+        &self,
+        mut conditions: Vec<(Bytes, Condition)>,
+        ranges: Vec<ListedRange>,
+        then: Vec<TransactionOperation>,
+    ) -> Result<bool, Reply> {
+        let Some(first) = ranges.first() else { return Ok(self.transact(conditions, then).await?.0.is_some()) };
+        // P76 (ranges in transactions): the first key must have the tag of the ranges.
+        conditions.insert(0, (first.range.prefix.clone(), Condition::None));
+        let count = then.len();
+        let transaction = Transaction { conditions, then, ..Transaction::default() };
+        Ok(results_of(self.call(Operation::TransactWithRanges(transaction, ranges)).await?, count)?.0.is_some())
+    }
+
+    /// Carries out steps together, but gives up at the first obstacle, such as a locked key.
+    pub(crate) async fn try_to_write(&self, then: Vec<TransactionOperation>) -> Results {
+        let (count, transaction) = (then.len(), Transaction { then, ..Transaction::default() });
+        let answered = self.try_call(Operation::Transact(transaction, OnFailure::Continue)).await?;
+        let (results, memory) = results_of(answered, count)?;
+        Ok((results.unwrap_or_default(), memory))
+    }
+
+    /// The last entry of the partition's log. `None` if its primary is too old to check ranges.
+    pub(crate) async fn position(&self, partition: PartitionId) -> Result<Option<Seq>, Reply> {
+        match self.call(Operation::position_of(partition)).await {
+            Ok((Answer::RangeParts(parts), _)) => Ok(parts.first().map(|part| part.page.at)),
+            Ok((other, _)) => Err(unexpected(&other)),
+            Err(Reply::Error(why)) if dispatcher::is_unknown_operation(ErrorCode::Invalid, &why) => Ok(None),
+            Err(error) => Err(error),
         }
+    }
+
+    /// Reads keys as they were at one instant. Leaves out those that change meanwhile.
+    pub(crate) async fn read_unchanged(&self, keys: &[Bytes]) -> Result<(Collected, Vec<Held>), Reply> {
+        let parts = by_partition(self.partition_count()?, keys);
+        let (mut found, memory) = self.collect(&parts).await?;
+        if parts.len() > 1 {
+            let (later, _memory) = self.collect(&parts).await?;
+            found.retain(|key, version| *version != UNSETTLED && later.get(key) == Some(version));
+        }
+        Ok((found, memory))
     }
 
     /// Reads keys of several partitions as they were at one instant: reads them until nothing has changed in between. Returns
@@ -104,14 +146,8 @@ impl Gateway {
         let (mut before, mut _memory_before) = self.collect(parts).await?;
         for _ in 1..UNLOCKED_READS_MAX {
             let (found, memory) = self.collect(parts).await?;
-            if found == before && found.values().all(|key| *key != KeyVersion::Absent { since: None }) {
-                let results = keys.iter().map(|key| match found.get(key) {
-                    Some(KeyVersion::Found(record)) => {
-                        let length = record.value.len() as u64;
-                        OperationResult::Inspected { length, value: Some(record.value.clone()), lifetime: None }
-                    }
-                    _ => OperationResult::NotFound,
-                });
+            if found == before && found.values().all(|key| *key != UNSETTLED) {
+                let results = keys.iter().map(|key| found.get(key).map_or(OperationResult::NotFound, inspected));
                 return Ok(Some((results.collect(), memory)));
             }
             (before, _memory_before) = (found, memory);
@@ -151,6 +187,25 @@ impl Gateway {
         });
         stream::iter(reads).buffer_unordered(PARTITIONS_AT_ONCE)
     }
+}
+
+/// The results of a transaction with so many steps. `None` if a condition does not hold.
+fn results_of(
+    (answer, memory): (Answer, Held),
+    count: usize,
+) -> Result<(Option<Vec<OperationResult>>, Vec<Held>), Reply> {
+    match answer {
+        Answer::Transacted { outcome, .. } if !outcome.succeeded || outcome.results.len() == count => {
+            Ok((outcome.succeeded.then_some(outcome.results), vec![memory]))
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// What a step that reads the value would have returned.
+pub(crate) fn inspected(key: &KeyVersion) -> OperationResult {
+    let KeyVersion::Found(record) = key else { return OperationResult::NotFound };
+    OperationResult::Inspected { length: record.value.len() as u64, value: Some(record.value.clone()), lifetime: None }
 }
 
 /// The keys of each partition, each key once.

@@ -36,10 +36,6 @@ pub(crate) struct WatchedKeys {
 }
 
 impl WatchedKeys {
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.versions.keys()
-    }
-
     /// The keys that are not watched yet. The others keep their first version.
     ///
     /// # Errors

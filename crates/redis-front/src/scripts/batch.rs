@@ -73,11 +73,7 @@ pub(super) async fn attempt(mut batch: Vec<Waiting>, keys: BTreeSet<Bytes>, mode
     let (results, draft) = match running.await {
         Ok(ran) => ran,
         Err(error) => {
-            for waiting in batch {
-                // The keys of a series may be too large together.
-                let outcome = if is_series(&waiting) { Outcome::Unfit } else { Outcome::Failed };
-                waiting.end(outcome(error.clone()));
-            }
+            batch.into_iter().for_each(|waiting| waiting.end(Outcome::Failed(error.clone())));
             return Vec::new();
         }
     };

@@ -1,6 +1,7 @@
 //! Copies of the keys that scripts touch, and what commands do to them. Nothing changes in the cluster before the commit.
 
 use super::job::{Call, Job, Work};
+use super::listings::{Change, Listing, Listings};
 use super::lua::{self, Mode};
 use crate::arguments::Arguments;
 use crate::commands::{self, Task, Word};
@@ -9,7 +10,7 @@ use crate::optimistic::{self, Copies, Decision};
 use crate::plan::{Plan, edit};
 use crate::reply::{ErrorKind, Reply};
 use crate::watched_keys::Conditions;
-use crate::{all_keys, server_info, unknown_commands};
+use crate::{server_info, unknown_commands};
 use bytes::Bytes;
 use dispatcher::{Database, KeyState};
 use std::collections::BTreeSet;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use types::access::Action;
 use types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX};
-use types::{Edit, NewLifetime, TransactionOperation};
+use types::{Edit, ListedRange, NewLifetime, TransactionOperation};
 
 /// How often a batch waits for keys that were not declared. Scripts that need more run alone.
 const SHARED_READS_MAX: usize = 4;
@@ -65,6 +66,10 @@ pub(super) struct Draft {
     /// Reads after the first one. Without any, the originals show one instant.
     later_reads: usize,
     progress: Progress,
+    /// A job that lists keys runs alone.
+    listings: Listings,
+    /// The commit depends on these, too.
+    ranges: Vec<ListedRange>,
 }
 
 /// What the jobs have done so far.
@@ -75,6 +80,13 @@ struct Progress {
     /// Of a transaction that would write all touched keys.
     bytes: usize,
     reply_bytes: usize,
+}
+
+impl Progress {
+    fn changes(&self) -> Vec<Change<'_>> {
+        let written = self.touched.iter().filter(|(key, _)| self.written.contains(*key));
+        written.map(|(key, copy)| if copy.record.is_some() { Change::Set(key) } else { Change::Deleted(key) }).collect()
+    }
 }
 
 impl Draft {
@@ -102,6 +114,8 @@ impl Draft {
             original_bytes,
             later_reads: 0,
             progress: Progress::default(),
+            listings: Listings::default(),
+            ranges: Vec::new(),
         })
     }
 
@@ -111,8 +125,15 @@ impl Draft {
     /// Why the job was ended. Then it leaves no trace.
     pub(super) fn run(&mut self, job: &Job) -> Result<Vec<Reply>, Reply> {
         let before = self.progress.clone();
-        let replies: Result<_, _> = job.works.iter().map(|work| self.run_work(work)).collect();
-        replies.inspect_err(|_| self.progress = before)
+        self.run_works(job).inspect_err(|_| self.progress = before)
+    }
+
+    fn run_works(&mut self, job: &Job) -> Result<Vec<Reply>, Reply> {
+        let replies = job.works.iter().map(|work| self.run_work(work)).collect::<Result<_, _>>()?;
+        if self.mode == Mode::Alone {
+            self.ranges = std::mem::take(&mut self.listings).ranges_for(&self.progress.changes())?;
+        }
+        Ok(replies)
     }
 
     pub(super) fn has_undeclared_keys(&self) -> bool {
@@ -163,12 +184,13 @@ impl Draft {
             Task::AllKeys(_) if self.mode == Mode::Shared => return Err(Reply::error(MUST_RUN_ALONE)),
             Task::AllKeys(task) if !command.writes => {
                 let gateway = self.gateway.clone();
-                match lua::wait(async move { all_keys::run(&gateway, task, arguments).await })? {
+                match lua::wait(async move { Listing::read(&gateway, task, arguments).await })? {
+                    Ok(listing) => self.listings.add(listing, &self.progress.changes())?,
                     // P29 (honest outcomes): that error says that nothing was done.
-                    Reply::Error(why) if ErrorKind::of(&why) == ErrorKind::Unavailable => {
+                    Err(Reply::Error(why)) if ErrorKind::of(&why) == ErrorKind::Unavailable => {
                         return Err(Reply::Error(why));
                     }
-                    reply => reply,
+                    Err(error) => error,
                 }
             }
             Task::Connection(Word::Select) => arguments
@@ -250,7 +272,7 @@ impl Draft {
         Ok(())
     }
 
-    /// P35 (scripts). Returns false, and changes nothing, if a touched key has changed since it was read.
+    /// P35 (scripts). Returns false, and changes nothing, if a touched key or a listed range has changed since it was read.
     pub(super) async fn commit(self) -> Result<bool, Reply> {
         let Progress { touched, written, .. } = self.progress;
         if touched.is_empty() || written.is_empty() && self.later_reads == 0 {
@@ -266,7 +288,7 @@ impl Draft {
             edit(key, copy.record.map_or(Edit::Delete, |record| Edit::Set { value: record.value, lifetime }))
         });
         let writes = writes.collect();
-        Ok(self.gateway.transact(conditions, writes).await?.0.is_some())
+        self.gateway.commit(conditions, self.ranges, writes).await
     }
 }
 

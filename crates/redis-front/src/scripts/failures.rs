@@ -34,9 +34,9 @@ impl Failures {
         by_key.insert(key.clone(), Instant::now());
     }
 
-    pub(crate) fn check(&self, command: &str, keys: &[Bytes]) -> Result<(), Refusal> {
-        match (command, keys) {
-            ("exists" | "ttl", [key]) if self.by_key().get(key).is_some_and(|failed| failed.elapsed() < REMEMBERED) => {
+    pub(crate) fn check(&self, command: &str, key: &Bytes) -> Result<(), Refusal> {
+        match command {
+            "exists" | "ttl" if self.by_key().get(key).is_some_and(|failed| failed.elapsed() < REMEMBERED) => {
                 Err("UNAVAILABLE a script for this key has just failed, and may have taken effect; try again".into())
             }
             _ => Ok(()),

@@ -25,7 +25,16 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn new(gateway: &Gateway, watched: Conditions, works: Vec<Work>) -> Job {
-        let (deadline, works) = (Instant::now() + BULK_ANSWER_MAX, works.into_iter().map(Arc::new).collect());
+        Job::of_shared(gateway, watched, works.into_iter().map(Arc::new).collect())
+    }
+
+    /// A part of a series, with a deadline of its own.
+    pub(super) fn of_one(gateway: &Gateway, work: Arc<Work>) -> Job {
+        Job::of_shared(gateway, Vec::new(), vec![work])
+    }
+
+    fn of_shared(gateway: &Gateway, watched: Conditions, works: Vec<Arc<Work>>) -> Job {
+        let deadline = Instant::now() + BULK_ANSWER_MAX;
         Job { gateway: Arc::new(gateway.until(deadline)), deadline, watched, works }
     }
 

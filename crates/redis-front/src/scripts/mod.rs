@@ -8,6 +8,7 @@
 //! | `lanes` | calls for the same keys wait in one queue |
 //! | `batch` | reads, runs and commits the calls that have waited |
 //! | `draft` | the copies of the keys, and what commands do to them |
+//! | `listings` | what a script may write after it has listed keys |
 //! | `lua` | the sandbox |
 //! | `failures` | keeps a library from hiding that a script has failed |
 
@@ -16,6 +17,7 @@ mod draft;
 mod failures;
 mod job;
 mod lanes;
+mod listings;
 mod lua;
 mod store;
 
@@ -29,6 +31,8 @@ use crate::watched_keys::Conditions;
 use batch::Outcome;
 use bytes::Bytes;
 use dispatcher::memory::CALLS;
+use futures::FutureExt;
+use futures::stream::{self, BoxStream, StreamExt};
 use job::{Call, Job};
 use std::sync::Arc;
 use store::Script;
@@ -67,34 +71,42 @@ impl Scripts {
     }
 
     /// Runs the scripts that a client has sent in a row, in their order. If possible, they share a commit.
-    pub(crate) async fn run_series(self: Arc<Self>, gateway: Arc<Gateway>, works: Vec<Work>) -> Answer {
-        let series = Job::new(&gateway, Vec::new(), works);
-        let together = if series.works.len() > 1 { Some(self.lanes.run(series.clone()).await) } else { None };
-        let replies = match together {
-            Some(Outcome::Done(replies)) => replies,
-            Some(Outcome::Failed(error)) => vec![error; series.works.len()],
-            Some(Outcome::Unfit(_)) | None => self.run_one_by_one(series).await,
+    pub(crate) fn run_series(self: Arc<Self>, gateway: Arc<Gateway>, works: Vec<Work>) -> BoxStream<'static, Answer> {
+        let answers = async move {
+            let series = Job::new(&gateway, Vec::new(), works);
+            if let Some(replies) = self.run_together(&series).await {
+                return stream::iter([answer(Reply::Several(replies))]).boxed();
+            }
+            let run_alone = move |work| self.clone().run_alone(Job::of_one(&gateway, work));
+            stream::iter(series.works).then(run_alone).boxed()
         };
-        answer(Reply::Several(replies))
+        answers.flatten_stream().boxed()
     }
 
-    async fn run_one_by_one(&self, series: Job) -> Vec<Reply> {
-        let mut replies = Vec::new();
-        for work in &series.works {
-            let single = Job { works: vec![work.clone()], ..series.clone() };
-            let mut outcome = self.lanes.run(single.clone()).await;
-            if let Outcome::Unfit(_) = outcome {
-                outcome = batch::run(single, lua::Mode::Alone).await;
-            }
-            match outcome {
-                Outcome::Done(own) => replies.extend(own),
-                Outcome::Failed(error) | Outcome::Unfit(error) => {
-                    self.failures.note(&work.keys(), &error);
-                    replies.push(error);
-                }
-            }
+    /// `None` if nothing was done. P92 (pipelines): one script may be the cause, which must not fail the others.
+    async fn run_together(&self, series: &Job) -> Option<Vec<Reply>> {
+        if series.works.len() < 2 {
+            return None;
         }
-        replies
+        match self.lanes.run(series.clone()).await {
+            Outcome::Done(replies) => Some(replies),
+            Outcome::Failed(error) if error.is_unknown() => Some(vec![error; series.works.len()]),
+            Outcome::Failed(_) | Outcome::Unfit(_) => None,
+        }
+    }
+
+    async fn run_alone(self: Arc<Self>, job: Job) -> Answer {
+        let mut outcome = self.lanes.run(job.clone()).await;
+        if let Outcome::Unfit(_) = outcome {
+            outcome = batch::run(job.clone(), lua::Mode::Alone).await;
+        }
+        answer(match outcome {
+            Outcome::Done(replies) => Reply::Several(replies),
+            Outcome::Failed(error) | Outcome::Unfit(error) => {
+                self.failures.note(&Vec::from_iter(job.keys()), &error);
+                error
+            }
+        })
     }
 
     /// `SCRIPT LOAD script`

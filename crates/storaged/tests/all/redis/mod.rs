@@ -5,6 +5,7 @@ mod databases;
 mod hashes;
 mod limits;
 mod notifications;
+mod pipelines;
 mod scripts;
 mod transactions;
 

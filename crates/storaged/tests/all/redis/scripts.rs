@@ -92,3 +92,42 @@ async fn a_failed_script_stops_the_fallback() {
     assert!(redis.reply().await.starts_with("(UNAVAILABLE"));
     assert!(redis.reply().await.contains("has just failed"));
 }
+
+/// Guards against more holders than a script admits, because each has counted before the others wrote.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_script_that_lists_a_hash_tag_is_atomic() {
+    let (_cluster, addresses) = cluster(1, 4).await;
+    for (room, list) in [("a", "redis.call('keys', ARGV[1])"), ("b", "redis.call('scan', 0, 'match', ARGV[1])[2]")] {
+        let script = format!("if #{list} < 3 then return redis.call('incr', KEYS[1]) end return 0");
+        let enter = async |client| {
+            let command = format!("EVAL \"{script}\" 1 {{{room}}}:{client} {{{room}}}:*");
+            Redis::connect(&addresses[0]).await.insist(&command).await.parse::<u32>().unwrap()
+        };
+        assert_eq!(join_all((0..9).map(enter)).await.into_iter().sum::<u32>(), 3, "{list}");
+    }
+}
+
+/// Guards against a write that depends on a list which no commit checks, and against refusing the usual way to delete by pattern.
+#[tokio::test(flavor = "multi_thread")]
+async fn after_other_lists_a_script_may_only_delete_what_it_has_listed() {
+    let (_cluster, addresses) = cluster(1, 4).await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    assert_eq!(redis.ask("MSET a1 x a2 x b1 x b2 x other x").await, "OK");
+    let mut run = async |script: &str| redis.ask(&format!("EVAL \"local r = redis.call {script}\" 0")).await;
+    for script in [
+        "r('keys', 'a*') r('set', 'new', 1)",
+        "r('set', 'new', 1) r('scan', 0, 'match', 'a*')",
+        "r('dbsize') r('set', 'new', 1)",
+        "r('keys', 'a*') r('del', 'a1', 'other')",
+        "r('keys', '{s}*') r('keys', '{t}*') r('set', 'new', 1)",
+        "r('set', '{t}new', 1) r('keys', '{t}*')",
+    ] {
+        let reply = run(script).await;
+        assert!(reply.starts_with("(ERR the script had no effect"), "{script}: {reply}");
+    }
+    assert_eq!(run("return r('dbsize')").await, "5");
+    assert_eq!(run("return {r('del', unpack(r('keys', 'a*'))), #r('keys', 'a*')}").await, "[2, 0]");
+    assert_eq!(run("return r('del', unpack(r('scan', 0, 'match', 'b*')[2]))").await, "2");
+    assert_eq!(run("return r('keys', '*')").await, "[other]");
+    assert_eq!(run("return r('incrby', 'elsewhere', 1 + #r('keys', '{t}*'))").await, "1");
+}
