@@ -13,6 +13,7 @@ use bytes::Bytes;
 use client::Client;
 use daemon::gate::Principal;
 use dispatcher::{Answer, Answered, Dispatcher, Operation, Patience, Status, answer_bytes};
+use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -183,6 +184,16 @@ pub(super) async fn refuse_query(request: Request, next: Next) -> Response {
             bad_request(request.method().as_str(), &error)
         }
     }
+}
+
+/// The HTTP library would replace bytes that are not UTF-8, and so `?prefix=%ff` would name other keys.
+pub(super) async fn refuse_binary_query(request: Request, next: Next) -> Response {
+    if percent_decode_str(request.uri().query().unwrap_or_default()).decode_utf8().is_ok() {
+        return next.run(request).await;
+    }
+    let error =
+        r#"the query is not UTF-8; give a shorter prefix, or name such a key as {"base64": "…"} in a transaction"#;
+    bad_request(request.method().as_str(), error)
 }
 
 /// A GET with a body may have been meant as a PUT. Only a `causal-context` is ignored.

@@ -3,7 +3,7 @@
 //! Every body may have a `causal-context`, without meaning: see [`super::answer`].
 
 use bytes::Bytes;
-use client::json::to_bytes;
+use client::json::{JsonValue, encoded_bytes, from_base64, to_bytes};
 use serde::Deserialize;
 use serde::de::{Error as _, IgnoredAny};
 use serde_json::value::RawValue;
@@ -12,7 +12,7 @@ use types::{Fence, FencingToken};
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PutBody<'a> {
-    /// See [`to_bytes`].
+    /// See [`bytes_of`].
     #[serde(borrow)]
     pub(super) value: Option<&'a RawValue>,
     /// Applies to `value` and `if_value`.
@@ -28,8 +28,8 @@ pub(super) struct PutBody<'a> {
     #[serde(default, deserialize_with = "not_null")]
     pub(super) if_version: Option<u64>,
     /// As [`DeleteBody::if_value`].
-    #[serde(default, deserialize_with = "stored")]
-    pub(super) if_value: Option<Bytes>,
+    #[serde(borrow, default, deserialize_with = "not_null")]
+    pub(super) if_value: Option<&'a RawValue>,
     /// As [`DeleteBody::fence`].
     #[serde(default, deserialize_with = "fence")]
     pub(super) fence: Option<Fence>,
@@ -41,6 +41,17 @@ pub(super) struct PutBody<'a> {
 #[serde(rename_all = "lowercase")]
 pub(super) enum Encoding {
     Base64,
+}
+
+/// The bytes that a value stands for. `{"base64": "…"}` is encoded once, with or without `encoding`.
+///
+/// # Errors
+/// One line if the value is too large, or its base64 is invalid.
+pub(super) fn bytes_of(value: &RawValue, encoding: Option<Encoding>) -> Result<Bytes, String> {
+    encoded_bytes(value).unwrap_or_else(|| match encoding {
+        Some(Encoding::Base64) => from_base64(&to_bytes(value)?),
+        None => to_bytes(value),
+    })
 }
 
 #[derive(Debug, Default, PartialEq, Deserialize)]
@@ -122,7 +133,7 @@ fn not_null<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer:
 }
 
 fn stored<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Bytes>, D::Error> {
-    not_null(deserializer)?.map(to_bytes).transpose().map_err(D::Error::custom)
+    Ok(not_null(deserializer)?.map(|JsonValue(bytes)| bytes))
 }
 
 /// What a fence means is checked later, where all requests are.

@@ -3,11 +3,10 @@
 use super::answer::bad_request;
 use super::conditions::{self, etag, is_known};
 use super::gateway::{Gateway, TextBody, client_failure};
-use super::input::{DeleteBody, Encoding, PutBody, parse};
+use super::input::{DeleteBody, PutBody, bytes_of, parse};
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use client::json::{encoded_bytes, from_base64, to_bytes};
 use client::{Coordination, Error};
 use daemon::gate::Principal;
 use dispatcher::{Answer, Operation};
@@ -32,15 +31,13 @@ pub(super) async fn write(
     if ttl_ms == Some(0) || lease == Some(0) || ttl_ms.is_some() && lease.is_some() {
         return bad_request("PUT", "give `ttl_ms`, in milliseconds, or `lease`, a lease's ID: not both, and not 0");
     }
-    let decode = |text: bytes::Bytes| encoding.map_or(Ok(text.clone()), |Encoding::Base64| from_base64(&text));
-    let if_value = if_value.map(decode).transpose();
+    let if_value = if_value.map(|value| bytes_of(value, encoding)).transpose();
     let condition = match if_value.and_then(|if_value| conditions::of_write(&headers, if_absent, if_version, if_value))
     {
         Ok(condition) => condition,
         Err(error) => return bad_request("PUT", &error),
     };
-    let looks_encoded = value.and_then(encoded_bytes).is_some();
-    let value = match value.map(|value| to_bytes(value).and_then(decode)) {
+    let value = match value.map(|value| bytes_of(value, encoding)) {
         None => return bad_request("PUT", "Value is missing"),
         Some(Err(error)) => return bad_request("PUT", &error),
         Some(Ok(value)) => value,
@@ -66,10 +63,7 @@ pub(super) async fn write(
                 true => (StatusCode::OK, "Updated successfully"),
                 false => (StatusCode::CREATED, "Added successfully"),
             };
-            let mut body = json!({ "message": message, "replaced": written.replaced, "version": written.version.0 });
-            if looks_encoded {
-                body["warning"] = r#"stored as JSON text; for bytes, send {"value": "…", "encoding": "base64"}"#.into();
-            }
+            let body = json!({ "message": message, "replaced": written.replaced, "version": written.version.0 });
             gateway.answer(status, body, &response)
         }
         // The condition needs a value.
@@ -78,7 +72,7 @@ pub(super) async fn write(
     }
 }
 
-/// A partition accepts any lease. If that one has ended, the key loses its old value, and then the new one.
+/// While servers of release 0.7 run, a partition accepts any lease. If that one has ended, the key loses its old value, and then the new one.
 async fn check_lease(gateway: &Gateway, principal: &Principal, lease: LeaseId) -> Result<(), Error> {
     const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
     let leaders = gateway.dispatcher.cluster.leaders(principal.sender()).await?;

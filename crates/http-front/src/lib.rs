@@ -68,6 +68,7 @@ pub fn router(dispatcher: Arc<Dispatcher>, gate: Gate) -> Router {
         .route("/kvs/list", get(lists::list))
         .route("/kvs/count", get(prefixes::count))
         .route("/kvs/watch", get(watch::watch).layer(axum::Extension(watches)))
+        .layer(from_fn(gateway::refuse_binary_query))
         .layer(from_fn(gateway::refuse_body_of_get))
         .layer(axum::extract::DefaultBodyLimit::max(memory::BODY_BYTES_MAX))
         .layer(from_fn(memory::bound))

@@ -16,11 +16,10 @@ pub(super) async fn execute(
     Extension(principal): Extension<Principal>,
     TextBody(body): TextBody,
 ) -> Response {
-    let checked =
-        client::json::transaction_request(&body, OnFailure::Continue).and_then(|(transaction, on_failure)| {
-            transaction.check().map_err(|error| error.to_string())?;
-            Ok((transaction, on_failure))
-        });
+    let checked = client::json::transaction_request(&body, OnFailure::Cancel).and_then(|(transaction, on_failure)| {
+        transaction.check().map_err(|error| error.to_string())?;
+        Ok((transaction, on_failure))
+    });
     let (transaction, on_failure) = match checked {
         Ok(checked) => checked,
         Err(error) => return bad_request("POST", &error),
@@ -43,8 +42,9 @@ pub(super) async fn execute(
         "durable_on": durable_on,
     });
     if transacted.results.iter().any(|result| matches!(result, OperationResult::Refused(_))) {
+        body["message"] = "Executed in part".into();
         body["warning"] =
-            r#"a step has failed, and the others were executed; "all_or_nothing": true prevents that"#.into();
+            r#"a step has failed, and the others were executed, because "all_or_nothing" is false"#.into();
     }
     gateway.answer(StatusCode::OK, body, &response)
 }

@@ -70,6 +70,8 @@ async fn malformed_input_is_refused_and_changes_nothing() {
         ("PUT", "/kvs/keys/x", r#"{"value": "changed", "ttl_ms": 5, "lease": 7}"#),
         ("PUT", "/kvs/keys/x?ttl_ms=5", r#"{"value": "changed"}"#),
         ("GET", "/kvs/keys/x", r#"{"value": "changed"}"#),
+        ("PUT", "/kvs/keys/x", r#"{"value": {"base64": "?"}}"#),
+        ("DELETE", "/kvs/keys?prefix=%ff", ""),
         ("GET", "/kvs/keys?prefiks=x", ""),
         ("GET", "/kvs/keys?limit=many", ""),
         ("GET", "/kvs/keys?limit=0", ""),
@@ -152,4 +154,34 @@ async fn values_are_edited_in_one_request() {
     assert_eq!(run(json!([{"expire": "a", "ttl_ms": u64::MAX}])).await.0, 400);
     assert_eq!(run(json!([{"get": "a"}, {"set": "a", "value": "new"}])).await.1["results"][0]["value"], "12xy");
     assert_eq!(run(json!([{"get": "a"}, {"delete": "a"}])).await.1["results"][0]["value"], "new");
+}
+
+/// Guards against a transfer that debits one account and fails at the other.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_commits_in_part_only_on_request() {
+    let cluster = TestCluster::start(1, 4).await;
+    let http = Http::of(&cluster.leaders, 1).await;
+    assert_eq!(http.ask("PUT", "/kvs/keys/bob", r#"{"value": "7.50"}"#).await.0, 201);
+    let mut transfer = json!({ "then": [{"incr": "alice", "by": -5}, {"incr": "bob", "by": 5}] });
+    let (status, answer) = http.ask("POST", "/kvs/transactions", &transfer.to_string()).await;
+    assert!(status == 400 && answer["error"].as_str().unwrap().contains("step 2"), "{answer}");
+    assert_eq!(http.ask("GET", "/kvs/keys/alice", "").await.0, 404);
+    transfer["all_or_nothing"] = false.into();
+    let (status, answer) = http.ask("POST", "/kvs/transactions", &transfer.to_string()).await;
+    assert!(status == 200 && answer["warning"].is_string(), "{answer}");
+    assert_eq!(http.ask("GET", "/kvs/keys/alice", "").await.1["value"], "-5");
+}
+
+/// Guards against a copy that holds the JSON of a listed value instead of its bytes.
+#[tokio::test(flavor = "multi_thread")]
+async fn listed_bytes_can_be_sent_back() {
+    let cluster = TestCluster::start(1, 4).await;
+    let (http, bytes) = (Http::of(&cluster.leaders, 1).await, json!({"base64": "/wA="}));
+    let ask = async |method, body: Value| http.ask(method, "/kvs/keys/k", &body.to_string()).await;
+    assert_eq!(ask("PUT", json!({ "value": bytes })).await.0, 201);
+    assert_eq!(http.ask("GET", "/kvs/keys/k", "").await.1["value"], "/wA=");
+    assert_eq!(ask("PUT", json!({ "value": "/wA=", "if_value": bytes, "encoding": "base64" })).await.0, 200);
+    assert_eq!(ask("DELETE", json!({ "if_value": bytes })).await.0, 200);
+    assert_eq!(ask("PUT", json!({ "value": bytes.to_string() })).await.0, 201);
+    assert_eq!(http.ask("GET", "/kvs/keys/k", "").await.1["value"], bytes.to_string(), "a string stays text");
 }
