@@ -75,7 +75,7 @@ impl Dispatcher {
     /// Repeats it while the partition changes hands, is overloaded, or another transaction has its keys. P28 (request IDs): also
     /// if the outcome is unknown, because the next attempt gets the answer to the first one.
     pub async fn call(&self, principal: &Principal, operation: Operation, patience: Patience) -> Answered {
-        use ErrorCode::{Conflict, NotPrimary, Overloaded, StampTooOld, Unavailable, Unknown};
+        use ErrorCode::{Conflict, NoLeader, NotPrimary, Overloaded, StampTooOld, Unavailable, Unknown};
         let mut operation = operation.identified(|| self.next_identity());
         if let Err(malformed) = operation.check() {
             return Failure::new(ErrorCode::Invalid, malformed.to_string()).into();
@@ -125,7 +125,7 @@ impl Dispatcher {
                 operation.answer_was_lost();
             }
             let is_momentary = match failure.code {
-                NotPrimary | Unavailable | Conflict | Unknown => self.node.status().is_some(),
+                NotPrimary | Unavailable | NoLeader | Conflict | Unknown => self.node.status().is_some(),
                 Overloaded => {
                     reserves = true;
                     true
@@ -192,10 +192,11 @@ fn restamp(operation: &mut ClientOperation, suggested: Stamp) -> bool {
 }
 
 /// P29 (honest outcomes): if an attempt finds nothing to do, an earlier one may have done it, or may still arrive. But one
-/// that is fenced would meet the same newer token. P71 (settled retries): and it would get the outcome that is logged.
+/// whose grant or lease has ended would be refused as well. P71 (settled retries): and it would get the outcome that is logged.
 fn settles_earlier_attempts(answer: &Answer) -> bool {
     match answer {
-        Answer::Written { .. } | Answer::Fenced { .. } | Answer::Transacted { is_logged: true, .. } => true,
+        Answer::Written { .. } | Answer::Transacted { is_logged: true, .. } => true,
+        Answer::Fenced { .. } | Answer::LeaseEnded(_) => true,
         Answer::Transacted { outcome, .. } => outcome.results.iter().any(OperationResult::has_changed),
         _ => false,
     }

@@ -116,6 +116,10 @@ impl Gateway {
                 });
                 self.answer(StatusCode::CONFLICT, body, response)
             }
+            Ok(Answer::LeaseEnded(lease)) => {
+                let body = json!({ "error": types::expiry::lease_has_ended(*lease), "message": message });
+                self.answer(StatusCode::BAD_REQUEST, body, response)
+            }
             Err(error) => {
                 let body = json!({ "error": error.message, "message": message });
                 self.answer(status_of(error.code), body, response)

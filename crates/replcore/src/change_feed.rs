@@ -95,9 +95,10 @@ impl Replica {
     }
 
     /// Tells the boot ID of this start of the node, and the level of the view that follows. Terms record it once all replicas can
-    /// read the record.
+    /// read the record. All replicas need this call when the level rises.
     pub fn set_boot(&mut self, boot: BootId, level: ProtocolLevel) {
         self.local.own_boot = (level >= ProtocolLevel::V0_8).then_some(boot);
+        self.local.level = level;
     }
 
     /// If this is the primary: the boot ID that goes with its positions.

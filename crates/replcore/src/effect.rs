@@ -5,8 +5,8 @@ use crate::transaction_message::TransactionMessage;
 use crate::wal_record::PersistRecord;
 use bytes::Bytes;
 use types::{
-    EditError, EntryId, ErrorCode, Expiry, FencingToken, Generation, NodeId, Page, PartitionId, RangePart, RangeQuery,
-    Record, RecordKey, RecordKind, Seq, Term, TransactionOutcome, WriteOutcome,
+    AttemptId, EditError, EntryId, ErrorCode, Expiry, FencingToken, Generation, GrantQuestion, LeaseId, NodeId, Page,
+    PartitionId, RangePart, RangeQuery, Record, RecordKey, RecordKind, Seq, Term, TransactionOutcome, WriteOutcome,
 };
 
 /// Identifies a client's request until it is answered. The driver chooses the handles; two open requests never share
@@ -72,6 +72,16 @@ pub enum Effect {
     /// Ask the viewleaders which grants of locks have ended. Answer with
     /// [`Event::GrantsEnded`](crate::Event::GrantsEnded), however long it takes.
     WantEndedGrants,
+    /// P86 (exact fences): ask the leading viewleader, with a message that leaves after this effect. Answer with
+    /// [`Event::GrantsChecked`](crate::Event::GrantsChecked), and soon: readers wait meanwhile. See
+    /// [`GrantQuestions`](crate::GrantQuestions).
+    CheckGrants {
+        /// To be repeated in the answer. Its home is this partition.
+        check: AttemptId,
+        question: GrantQuestion,
+    },
+    /// P89 (keys of leases): tell the viewleaders that the partition has no keys of this lease, and will never have any.
+    ReportKeysGone { lease: LeaseId },
     /// The replica has begun or stopped to serve clients.
     Serving {
         /// The term in which it serves, or `None`.
@@ -186,6 +196,8 @@ pub enum Answer {
         /// The newest token that the partition knows of.
         newest: FencingToken,
     },
+    /// P89 (keys of leases): a key was to be bound to this lease, which has ended. Nothing was written, nor will be.
+    LeaseEnded(LeaseId),
     /// The transaction is all or nothing, and one of its edits can't be applied. Nothing was written.
     Cancelled(FailedStep),
     /// P28 (request IDs): another request has the same ID. Nothing was written.

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::{
-    Configuration, EndedGrants, EntryId, Epoch, Generation, ListedRange, Mutation, NodeId, OnFailure, PartitionId,
-    RangePurpose, RangeQuery, Record, RecordKey, RequestId, Seq, Stamp, Term, TransactionPart, View,
+    AttemptId, Configuration, EndedGrants, EntryId, Epoch, Generation, GrantAnswer, LeaseId, ListedRange, Mutation,
+    NodeId, OnFailure, PartitionId, RangePurpose, RangeQuery, Record, RecordKey, RequestId, Seq, Stamp, Term,
+    TransactionPart, View,
 };
 
 /// A client's write.
@@ -132,6 +133,15 @@ pub enum Event {
         /// Their statement.
         ended: Arc<EndedGrants>,
     },
+    /// The answer to [`Effect::CheckGrants`](crate::Effect::CheckGrants).
+    GrantsChecked {
+        check: AttemptId,
+        /// `None` if no leader has answered in time.
+        answer: Option<Arc<GrantAnswer>>,
+    },
+    /// P89 (keys of leases): the lease has ended, and the viewleaders wait for
+    /// [`Effect::ReportKeysGone`](crate::Effect::ReportKeysGone). They repeat this until then.
+    DeleteKeysOf { lease: LeaseId },
     /// The clients of these requests wait no longer. Each request that is still open gets its last answer.
     RequestsTimedOut {
         /// The requests' handles. Handles of finished requests are ignored.

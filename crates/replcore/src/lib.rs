@@ -50,6 +50,7 @@
 //! | `stamp_window.rs` | which timestamps of requests a partition accepts |
 //! | `starts.rs` | whether a node runs on a stale copy of its data directory |
 //! | `gathering.rs` | how the pages of many partitions become one answer |
+//! | `grant_questions.rs` | how the partitions of a node share their questions about locks and leases |
 //! | `salvage.rs` | what the disks of a stopped cluster contain |
 //! | `version_offset.rs` | how versions begin anew after a restore |
 //! | `read_confirmation/` | the two rules by which a read is confirmed |
@@ -70,6 +71,7 @@ mod effect;
 mod event;
 mod follower;
 mod gathering;
+mod grant_questions;
 mod local_replica;
 mod log;
 mod membership;
@@ -107,6 +109,7 @@ pub use delays::{Delays, RecentDelay};
 pub use effect::{Answer, Apply, Effect, FailedStep, KeyVersion, PersistIndex, RequestHandle};
 pub use event::{Event, Proposal, TransactionProposal};
 pub use gathering::Gathering;
+pub use grant_questions::GrantQuestions;
 pub use memory_budget::{MemoryBudget, MemoryUse, even_limit};
 pub use message::{Body, Chunk, Message, PromiseCount, SnapshotId};
 pub use message_check::{Verdict, check_message};

@@ -12,7 +12,9 @@ use crate::transaction_message::{TransactionBody, TransactionMessage};
 use crate::wal_record::{Membership, PersistRecord, ReplicaMeta};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use types::{AttemptId, BootId, Configuration, EntryId, Epoch, Generation, NodeId, PartitionId, Seq, Term};
+use types::{
+    AttemptId, BootId, Configuration, EntryId, Epoch, Generation, NodeId, PartitionId, ProtocolLevel, Seq, Term,
+};
 
 /// A node's replica of a partition, without its role.
 #[derive(Clone, Hash, Debug)]
@@ -39,6 +41,8 @@ pub(crate) struct LocalReplica {
     pub(crate) snapshots_begun: u64,
     /// The boot ID of this start, if the protocol level allows to record it.
     pub(crate) own_boot: Option<BootId>,
+    /// P83 (protocol level): the level of the node's view.
+    pub(crate) level: ProtocolLevel,
 }
 
 impl LocalReplica {

@@ -31,7 +31,8 @@ use crate::takeover::Takeover;
 use crate::wal_record::{MalformedRecord, Membership, ReplicaMeta};
 use std::collections::BTreeSet;
 use types::{
-    Entry, EntryId, Epoch, ErrorCode, Fence, Generation, NodeId, PartitionId, RecordKey, RequestId, Seq, Stamp, Term,
+    Entry, EntryId, Epoch, ErrorCode, Fence, Generation, NodeId, PartitionId, ProtocolLevel, RecordKey, RequestId, Seq,
+    Stamp, Term,
 };
 
 /// One partition's replica on one node, from one start of the node to its end.
@@ -107,6 +108,7 @@ impl Replica {
             deleted_generations: BTreeSet::new(),
             snapshots_begun: 0,
             own_boot: None,
+            level: ProtocolLevel::V0_7,
         };
         Ok(Replica {
             local,
@@ -532,7 +534,8 @@ impl Replica {
         matches!(&self.role, Role::Primary(primary) if primary.is_blocked(&self.local))
     }
 
-    /// P22 (lock lifetime): the transactions that may be acknowledged, although this primary has not committed their writes.
+    /// P22 (lock lifetime), P86 (exact fences): the transactions and checks that may have taken effect, although this primary has not
+    /// committed their writes.
     pub fn hiding_attempts(&self) -> Vec<types::AttemptId> {
         if let Role::Primary(primary) = &self.role { primary.hiding_attempts().collect() } else { Vec::new() }
     }

@@ -2,7 +2,7 @@
 
 use crate::effect::RequestHandle;
 use bytes::Bytes;
-use types::{Generation, Record, RecordKey, RecordKind, Seq, Time};
+use types::{Generation, LeaseId, Record, RecordKey, RecordKind, Seq, Time};
 
 /// The records that result from the applied entries.
 ///
@@ -37,6 +37,11 @@ pub trait State {
     /// its timers saves the replica a read for all other keys.
     fn may_have_expired(&self, _key: &Bytes) -> bool {
         true
+    }
+
+    /// The keys whose [timers](crate::Effect::StartKeyTimer) wait for the end of this lease, or have run out with it.
+    fn keys_of_lease(&self, _lease: LeaseId) -> Vec<Bytes> {
+        Vec::new()
     }
 
     /// All records of one kind, in the order of their names. It is called at the start of a term, for kinds that have

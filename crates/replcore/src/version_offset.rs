@@ -55,7 +55,12 @@ impl VersionOffset {
             Answer::ConditionFailed { version } => version.iter_mut().for_each(show),
             // Its pages were translated one by one.
             Answer::RangeParts(_) => {}
-            Answer::NotFound | Answer::Fenced { .. } | Answer::Cancelled(_) | Answer::ReusedId | Answer::Error(_) => {}
+            Answer::NotFound
+            | Answer::Fenced { .. }
+            | Answer::LeaseEnded(_)
+            | Answer::Cancelled(_)
+            | Answer::ReusedId
+            | Answer::Error(_) => {}
         }
     }
 

@@ -104,6 +104,11 @@ impl Expiry {
     }
 }
 
+/// P89 (keys of leases): why a key can't be bound to this lease, for people.
+pub fn lease_has_ended(lease: LeaseId) -> String {
+    format!("lease {} has ended or never existed; nothing was written, grant a new one", lease.0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

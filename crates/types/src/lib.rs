@@ -38,6 +38,7 @@ pub mod entry;
 pub mod error;
 pub mod excerpt;
 pub mod expiry;
+pub mod grant_question;
 pub mod hash;
 pub mod health;
 pub mod ids;
@@ -74,6 +75,7 @@ pub use entry::{Batch, Change, Entry, EntryId, Remembered};
 pub use error::ErrorCode;
 pub use excerpt::Excerpt;
 pub use expiry::{Expiry, Lifetime};
+pub use grant_question::{GrantAnswer, GrantQuestion};
 pub use ids::{
     BootId, BootNonce, ClusterId, DirectoryKey, Epoch, FencingToken, Generation, Incarnation, LeaseId, NodeId,
     PartitionId, Seq, Term,

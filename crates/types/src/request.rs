@@ -128,6 +128,11 @@ impl MutationKind {
         }
     }
 
+    /// The lifetime of the new value, if it has one.
+    pub fn lifetime(&self) -> Option<Lifetime> {
+        if let MutationKind::PutExpiring { lifetime, .. } = self { Some(*lifetime) } else { None }
+    }
+
     /// The new value, or `None` for a deletion.
     pub fn value(&self) -> Option<&Bytes> {
         match self {

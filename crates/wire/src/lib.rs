@@ -3,6 +3,7 @@
 //! - [`v1`]: the generated messages, clients and services
 //! - [`requests`], [`transactions`], [`ranges`] and [`watches`]: what clients ask storage nodes to do
 //! - [`operations`]: what operators send to the viewleaders
+//! - [`grant_questions`]: what storage nodes ask them about locks and leases
 //! - [`convert`]: views, nodes and log entries
 //! - [`connection`]: settings of connections between processes, and readable errors
 //! - [`timing`]: timeouts that two programs must agree on
@@ -32,6 +33,7 @@ pub mod credentials;
 mod edits;
 pub mod error_texts;
 pub mod foreign_servers;
+pub mod grant_questions;
 pub mod health;
 pub mod lifetimes;
 mod link;

@@ -235,11 +235,15 @@ impl ClientOperation {
 
     /// The size of what the request writes and compares, about.
     pub fn bytes(&self) -> usize {
-        match self {
-            Self::Get(_) | Self::Collect(_) | Self::Scan(..) | Self::ReadRange(_) => 0,
-            ClientOperation::Mutate(mutation, ..) => mutation.key.len() + mutation.kind.value().map_or(0, Bytes::len),
-            ClientOperation::Transact(transaction, ..) => transaction.bytes(),
-        }
+        let tokens = self.fence().map_or(0, |fence| size_of_val(fence.others.as_slice()));
+        tokens
+            + match self {
+                Self::Get(_) | Self::Collect(_) | Self::Scan(..) | Self::ReadRange(_) => 0,
+                ClientOperation::Mutate(mutation, ..) => {
+                    mutation.key.len() + mutation.kind.value().map_or(0, Bytes::len)
+                }
+                ClientOperation::Transact(transaction, ..) => transaction.bytes(),
+            }
     }
 
     /// By what to multiply the usual time for an attempt.

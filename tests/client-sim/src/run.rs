@@ -166,6 +166,7 @@ impl Stage {
                 tokio::join!(
                     locks::keep_a_lock(process),
                     locks::count_under_a_lock(process),
+                    locks::register_and_leave(process),
                     locks::give_up_waiting(process),
                     locks::wait_with_one_lease(process),
                     locks::list(process),

@@ -190,7 +190,7 @@ impl Client {
         let (number, called_at) = (self.operations, ctx.now);
         let fence = self.choose_fence(ctx, &action);
         if let Some(fence) = &fence {
-            ctx.invariants.fenced(self.request(number), fence);
+            ctx.invariants.fenced(self.request(number), fence, called_at);
         }
         let attempts = Vec::new();
         self.open = Some(PendingOperation { number, key, action, collecting, stamp, fence, called_at, attempts, must });
@@ -239,7 +239,10 @@ impl Client {
         }
         let age = if ctx.random.chance(300) { ctx.random.below(4) } else { 0 };
         let token = FencingToken((1 + ctx.now / GRANT).saturating_sub(age).max(1));
-        Some(Fence::new(Bytes::from_static(b"lock"), token))
+        let fence = Fence::new(Bytes::from_static(b"lock"), token);
+        // A second lock, whose grant may have ended just now.
+        let outer = FencingToken((token.0 - ctx.random.below(2)).max(1));
+        Some(if ctx.random.chance(100) { fence.and(&Fence::new("outer", outer)) } else { fence })
     }
 
     fn attempt(&mut self, ctx: &mut Context) {
@@ -369,7 +372,7 @@ impl Client {
             },
             // Only `readers` scan.
             Answer::Page(_) | Answer::RangeParts(_) => return,
-            Answer::Fenced { .. } => return self.hear_fenced(ctx),
+            Answer::Fenced { .. } | Answer::LeaseEnded(_) => return self.hear_fenced(ctx),
             Answer::Error(code) => return self.hear_error(ctx, attempt, code),
         };
         // P29 (honest outcomes): an unanswered attempt may still arrive and find its condition true. An attempt with an
@@ -450,7 +453,11 @@ impl Client {
             _ => {}
         }
         let client = self.number as u64;
-        let operation = Operation { client, key, called_at, answered_at: ctx.now, action, response };
+        // P86 (exact fences).
+        let end_of_grant = ctx.invariants.end_of_grant(self.request(number));
+        ctx.counts.exactly_fenced += u64::from(end_of_grant.is_some());
+        let answered_at = ctx.now.min(end_of_grant.unwrap_or(ctx.now)).max(called_at);
+        let operation = Operation { client, key, called_at, answered_at, action, response };
         let now = ctx.now;
         ctx.trace.note(now, &[11, client, called_at], || format!("client {client}: {operation}"));
         self.history.push(operation);

@@ -10,8 +10,8 @@ use crate::network::{Endpoint, Network};
 use crate::plan::Plan;
 use crate::random::Random;
 use crate::trace::Trace;
-use std::collections::BTreeMap;
-use types::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+use types::{LeaseId, NodeId, PartitionId};
 
 /// What happened in a run. Shows whether it was eventful enough to prove anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -50,6 +50,10 @@ pub struct Counts {
     pub compacted: u64,
     /// Keys that expired.
     pub expired: u64,
+    /// Fenced writes that must have happened while their grant lasted.
+    pub exactly_fenced: u64,
+    /// Reports that a lease's keys are gone.
+    pub leases_cleared: u64,
     /// How often the protocol level rose before the first partition map, and after it.
     pub early_rises: u64,
     pub late_rises: u64,
@@ -79,6 +83,8 @@ impl Counts {
             fed: self.fed + other.fed,
             compacted: self.compacted + other.compacted,
             expired: self.expired + other.expired,
+            exactly_fenced: self.exactly_fenced + other.exactly_fenced,
+            leases_cleared: self.leases_cleared + other.leases_cleared,
             early_rises: self.early_rises + other.early_rises,
             late_rises: self.late_rises + other.late_rises,
         }
@@ -101,6 +107,8 @@ pub(crate) struct Context {
     pub(crate) starts: Vec<u64>,
     /// Where each node runs.
     pub(crate) machine_of: BTreeMap<NodeId, usize>,
+    /// P89 (keys of leases): the partitions that the leader has let bind keys to a lease, until they report those gone.
+    pub(crate) key_places: BTreeSet<(LeaseId, PartitionId)>,
     pub(crate) invariants: Invariants,
     pub(crate) trace: Trace,
     pub(crate) counts: Counts,
@@ -122,6 +130,7 @@ impl Context {
             up: vec![false; plan.nodes],
             starts: vec![0; plan.nodes],
             machine_of: BTreeMap::new(),
+            key_places: BTreeSet::new(),
             invariants: Invariants::new(plan.nodes, plan.partitions),
             trace,
             counts: Counts::default(),

@@ -192,6 +192,9 @@ pub(crate) enum NodeInput {
     PeerDown(NodeId),
     Damaged(PartitionId),
     GrantsEnded(PartitionId),
+    /// The node's question about grants has reached the leader.
+    AtLeader(u64, types::GrantQuestion),
+    FromLeader(u64, Option<types::GrantAnswer>),
     Scanned {
         partition: PartitionId,
         handle: RequestHandle,

@@ -14,9 +14,9 @@ use bytes::Bytes;
 use replcore::{Answer, CommittedChanges, FeedError};
 use std::sync::Arc;
 use types::{
-    Condition, LeaseId, Lifetime, Mutation, MutationKind, NodeId, OperationResult, Page, PageQuery, PartitionCount,
-    PartitionId, Record, RecordKind, RequestId, Seq, Stamp, Transaction, TransactionOperation, TransactionOutcome,
-    View,
+    Condition, Edit, LeaseId, Lifetime, Mutation, MutationKind, NewLifetime, NodeId, OperationResult, Page, PageQuery,
+    PartitionCount, PartitionId, Record, RecordKind, RequestId, Seq, Stamp, Transaction, TransactionOperation,
+    TransactionOutcome, View,
 };
 
 /// How long to wait for an answer or a sign of life.
@@ -119,8 +119,9 @@ impl Reader {
                 ctx.between(1, ctx.plan.think_max + 5 * MS)
             }
             ReaderKind::Expirer => {
-                match ctx.random.below(3) {
-                    0 => self.put(ctx),
+                match ctx.random.below(8) {
+                    0..=2 => self.put(ctx),
+                    3 => self.put_all_with_a_lease(ctx),
                     _ => self.read_expiring(ctx),
                 }
                 ctx.between(MS, TIMEOUT / 3)
@@ -170,11 +171,7 @@ impl Reader {
         let kind = match ctx.random.below(10) {
             0 => MutationKind::Delete,
             1 | 2 => MutationKind::Put(value),
-            3 | 4 => {
-                // In the simulator, a lease ID is the time when the lease ends.
-                let lease = LeaseId(ctx.now / MS + ttl_ms);
-                MutationKind::PutExpiring { value, lifetime: Lifetime::Lease(lease) }
-            }
+            3 | 4 => MutationKind::PutExpiring { value, lifetime: self.lease(ctx) },
             5 | 6 => {
                 let lifetime = Lifetime::until(WALL_CLOCK_MS + ctx.now / MS + ttl_ms);
                 MutationKind::PutExpiring { value, lifetime }
@@ -187,6 +184,26 @@ impl Reader {
         let stamp = Stamp(BEGINNING_MS + ctx.now / MS);
         let mutation = Mutation { key, kind, condition: Condition::None, fence: None };
         self.ask(ctx, partition, RequestBody::Mutate { id, stamp, mutation });
+    }
+
+    /// A lease for the next request. Its ID is the time when it ends: often while the request is on its way, and sometimes before.
+    fn lease(&self, ctx: &mut Context) -> Lifetime {
+        let longest_ms = [30, 400][ctx.random.index(2)];
+        let lease = LeaseId((ctx.now / MS + ctx.random.between(1, longest_ms)).saturating_sub(3).max(1));
+        ctx.invariants.leased(self.next_id(ctx), lease, ctx.now);
+        Lifetime::Lease(lease)
+    }
+
+    fn put_all_with_a_lease(&mut self, ctx: &mut Context) {
+        let value = Bytes::from(format!("{}.{}", self.number, self.counter));
+        let edit = Edit::Set { value, lifetime: NewLifetime::Begins(self.lease(ctx)) };
+        let key = |place: u64| Bytes::from(format!("t{place}"));
+        let put =
+            |place| TransactionOperation::Edit { key: key(place), condition: Condition::None, edit: edit.clone() };
+        let transaction = Transaction { then: (0..EXPIRING_KEYS).map(put).collect(), ..Transaction::default() };
+        let (id, stamp) = (self.next_id(ctx), Stamp(BEGINNING_MS + ctx.now / MS));
+        let home = ctx.plan.partition_count().partition_of(&key(0));
+        self.ask(ctx, home, RequestBody::Transact { id, stamp, transaction, ranges: Vec::new() });
     }
 
     /// Reads a key that expires, or locks all of them in a transaction. The invariants look at the answers.

@@ -189,7 +189,7 @@ impl World {
         if let Some(client) = self.clients.iter().position(|client| !client.is_done()) {
             return Err(Unsettled::Waiting { client });
         }
-        if let Some(partition) = self.ctx.invariants.expiring() {
+        if let Some(partition) = self.ctx.invariants.expiring().or(self.ctx.key_places.first().map(|it| it.1)) {
             return Err(Unsettled::Expiring(partition));
         }
         if let Some(partition) = self.readers.iter().find_map(|reader| reader.behind(&self.ctx)) {

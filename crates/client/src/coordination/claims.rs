@@ -34,7 +34,7 @@ pub(super) struct Claim(Trace);
 
 impl Claim {
     pub(super) fn new(coordination: &Coordination, names: Names, lease: &Lease, ends_with_lease: bool) -> Claim {
-        coordination.wanted_locks().change(&names, |wanted| wanted.calls += 1);
+        coordination.wanted_locks().change(&names, |wanted| wanted.calls.push(lease.id()));
         let (coordination, state) = (coordination.clone(), lease.state.clone());
         Claim(Trace { coordination, names, lease: lease.id(), state, ends_with_lease, numbers: Vec::new() })
     }
@@ -57,8 +57,8 @@ impl Claim {
     }
 
     pub(super) fn is_granted(&mut self) {
-        let Trace { coordination, names, state, numbers, .. } = &mut self.0;
-        coordination.wanted_locks().change(names, |wanted| wanted.held_with = Some(state.clone()));
+        let Trace { coordination, names, lease, state, numbers, .. } = &mut self.0;
+        coordination.wanted_locks().change(names, |wanted| wanted.held_with = Some((*lease, state.clone())));
         numbers.clear();
     }
 
@@ -70,8 +70,8 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let Trace { coordination, names, numbers, .. } = &self.0;
-        coordination.wanted_locks().change(names, |wanted| wanted.calls -= 1);
+        let Trace { coordination, names, lease, numbers, .. } = &self.0;
+        coordination.wanted_locks().change(names, |wanted| wanted.end_call(*lease));
         if !numbers.is_empty() {
             coordination.runtime().spawn(self.0.clone().remove());
         }
@@ -112,7 +112,7 @@ impl Trace {
     async fn remove_once(&mut self) -> Result<(), Error> {
         let deadline = self.coordination.deadline();
         let Some(token) = self.abandon(deadline).await? else { return Ok(()) };
-        let is_wanted = self.coordination.wanted_locks().contains(&self.names);
+        let is_wanted = self.coordination.wanted_locks().contains(&self.names, self.lease);
         // A lock that outlives its lease belongs to its client's name, which another process may use, too.
         if is_wanted || !self.ends_with_lease {
             return Ok(());

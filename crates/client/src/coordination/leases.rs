@@ -8,7 +8,7 @@ use crate::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use types::{ErrorCode, LeaseId};
 use wire::v1;
 use wire::v1::coordination_reply::Reply;
@@ -136,15 +136,25 @@ impl Coordination {
         Ok(adopted)
     }
 
-    /// Ends a lease and the locks that depend on it. Its keys are deleted shortly after. Returns whether it still existed.
+    /// Ends a lease, frees its locks at once, and waits until its keys are gone. Returns whether it still existed.
     ///
     /// # Errors
-    /// [`Error::NoViewleader`], [`Error::NotDone`]; [`Error::CoordinationUnknown`].
+    /// [`Error::NoViewleader`], [`Error::NotDone`]; [`Error::CoordinationUnknown`], also if keys may remain.
     pub async fn revoke(&self, lease: LeaseId) -> Result<bool, Error> {
-        match self.request(Request::Revoke(v1::RevokeLease { lease: lease.0 }), self.deadline()).await? {
-            Reply::Revoked(revoked) => Ok(revoked.was_alive),
-            other => Err(mismatch(&other)),
+        let (mut call, deadline) = (self.call(revocation(lease)), self.deadline());
+        // Known once the lease has ended. A request that is repeated at another leader finds no lease.
+        let mut was_alive = None;
+        while let Ok(reply) = timeout_at(deadline, call.next_reply()).await {
+            let revoked = match reply? {
+                Reply::Revoked(revoked) => revoked,
+                other => return Err(mismatch(&other)),
+            };
+            let was_alive = *was_alive.get_or_insert(revoked.was_alive);
+            if !revoked.keys_remain {
+                return Ok(was_alive);
+            }
         }
+        Err(if was_alive.is_some() { keys_may_remain(lease) } else { self.unanswered(&call) })
     }
 
     /// A lease's state, or `None` if it has ended.
@@ -237,7 +247,7 @@ impl Lease {
         self.revoke_on_drop = false;
     }
 
-    /// Ends the lease and the locks that depend on it. Its keys are deleted shortly after. Returns whether it still existed.
+    /// Ends the lease, frees its locks at once, and waits until its keys are gone. Returns whether it still existed.
     ///
     /// # Errors
     /// As [`Coordination::revoke`]. The lease then ends after its TTL.
@@ -281,9 +291,19 @@ impl Drop for Lease {
         self.coordination.command(Command::StopRenewing(self.keeper));
         if self.revoke_on_drop {
             // If no leader answers in time, the lease ends after its TTL.
-            self.coordination.notify(Request::Revoke(v1::RevokeLease { lease: self.id.0 }));
+            self.coordination.notify(revocation(self.id));
         }
     }
+}
+
+fn revocation(lease: LeaseId) -> Request {
+    Request::Revoke(v1::RevokeLease { lease: lease.0, with_progress: true })
+}
+
+fn keys_may_remain(lease: LeaseId) -> Error {
+    let message =
+        format!("lease {lease} has ended, but keys of it may remain until their partitions work; see dhtctl status");
+    Error::CoordinationUnknown { message }
 }
 
 fn lease_gone(lease: LeaseId) -> Error {

@@ -16,7 +16,8 @@ use wire::v1::coordination_request::Request;
 /// How to acquire a lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LockRequest {
-    /// The client's name. A holder that asks again under the same name gets the same lock again.
+    /// A label for the holder. Another client with the same label waits like any other. Only a lock that doesn't end with its lease
+    /// belongs to this name: a client that asks for such a lock under the holder's name gets the same grant.
     pub client: String,
     /// Whether the lock is released when the lease ends. If not, only the place in the queue depends on the lease.
     pub ends_with_lease: bool,

@@ -75,7 +75,8 @@ fn place_in_line(number: u64, request: &Request) -> (bool, u64) {
 }
 
 fn may_have_several_answers(request: &Request) -> bool {
-    matches!(request, Request::Acquire(_) | Request::Observe(_) | Request::ListLeases(_) | Request::ListLocks(_))
+    use Request::{Acquire, ListLeases, ListLocks, Observe, Revoke};
+    matches!(request, Acquire(_) | Observe(_) | Revoke(_) | ListLeases(_) | ListLocks(_))
 }
 
 impl OpenRequests {
@@ -178,6 +179,7 @@ impl OpenRequests {
         }
         let more_will_follow = match &reply {
             Reply::Queued(_) | Reply::Observed(_) => true,
+            Reply::Revoked(revoked) => revoked.keys_remain,
             Reply::Leases(page) => !page.last,
             Reply::Locks(page) => !page.last,
             _ => false,

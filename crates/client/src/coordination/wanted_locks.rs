@@ -4,25 +4,38 @@ use super::renewals::LeaseState;
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
+use types::LeaseId;
 
 /// The names of a lock and of its client.
 pub(super) type Names = (String, String);
 
-/// A claim replaces an earlier one with the same names, so giving it up must not release a
-/// lock that another call holds or is about to get.
+/// A claim replaces an earlier one with the same names and lease, so giving it up must not release a lock that another call holds or is
+/// about to get.
 #[derive(Debug, Default)]
 pub(super) struct WantedLocks(Mutex<HashMap<Names, Wanted>>);
 
 #[derive(Debug, Default)]
 pub(super) struct Wanted {
-    pub(super) calls: usize,
+    /// The lease of each call that is under way.
+    pub(super) calls: Vec<LeaseId>,
     /// The lease with which a call has got it.
-    pub(super) held_with: Option<watch::Receiver<LeaseState>>,
+    pub(super) held_with: Option<(LeaseId, watch::Receiver<LeaseState>)>,
 }
 
 impl Wanted {
+    fn leases(&self) -> impl Iterator<Item = LeaseId> {
+        let held_with = self.held_with.iter().filter(|(_, state)| state.has_changed().is_ok());
+        self.calls.iter().copied().chain(held_with.map(|(lease, _)| *lease))
+    }
+
     fn is_wanted(&self) -> bool {
-        self.calls > 0 || self.held_with.as_ref().is_some_and(|lease| lease.has_changed().is_ok())
+        self.leases().next().is_some()
+    }
+
+    pub(super) fn end_call(&mut self, lease: LeaseId) {
+        if let Some(place) = self.calls.iter().position(|other| *other == lease) {
+            self.calls.swap_remove(place);
+        }
     }
 }
 
@@ -46,8 +59,8 @@ impl WantedLocks {
         }
     }
 
-    pub(super) fn contains(&self, names: &Names) -> bool {
-        self.lock().get(names).is_some_and(Wanted::is_wanted)
+    pub(super) fn contains(&self, names: &Names, lease: LeaseId) -> bool {
+        self.lock().get(names).is_some_and(|wanted| wanted.leases().any(|other| other == lease))
     }
 
     pub(super) fn released(&self, names: &Names) {

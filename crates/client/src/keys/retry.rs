@@ -259,8 +259,12 @@ impl<'a> RetriedRequest<'a> {
                 self.nothing_changed(Answer::ConditionFailed(version), "the condition was false")
             }
             // This settles earlier attempts too. If one had taken effect, its answer would have been repeated (P28, request IDs).
-            // If one still arrives, it meets the same newer token.
+            // If one still arrives, it is refused as well.
             (Some(Wire::Fenced(fenced)), true) => Ok(Next::Return(Answer::Fenced(FencingToken(fenced.newest)))),
+            // So does this: a lease that has ended never comes back.
+            (Some(Wire::Error(error)), _) if response.ended_lease != 0 => {
+                Err(Error::LeaseGone { message: error.message })
+            }
             (Some(Wire::Error(error)), _) => {
                 let hint = NodeId(response.primary_hint);
                 self.handle_error(ErrorCode::from_number(error.code), error.message, hint, response.server_time_ms)

@@ -45,7 +45,7 @@ fn member(reply: Reply, silent_streams: usize) -> FakeServer {
 #[tokio::test]
 #[ignore = "slow: has a bound on time"]
 async fn a_leader_that_answers_again_is_used_at_once() {
-    let leader = member(Reply::Revoked(v1::LeaseRevoked { was_alive: true }), 2);
+    let leader = member(Reply::Revoked(v1::LeaseRevoked { was_alive: true, keys_remain: false }), 2);
     let follower = member(Reply::NotLeader(v1::NotLeader { leader_address: leader.address.clone() }), 0);
     let coordination = Coordination::new(std::slice::from_ref(&follower.address), Duration::from_secs(10)).unwrap();
     let began = Instant::now();

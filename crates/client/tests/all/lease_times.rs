@@ -53,7 +53,7 @@ impl Ledger {
                 self.counted_from.extend(alive.into_iter().map(|id| (id, now)));
                 Reply::Kept(v1::LeasesKept { gone })
             }
-            _ => Reply::Revoked(v1::LeaseRevoked { was_alive: true }),
+            _ => Reply::Revoked(v1::LeaseRevoked { was_alive: true, keys_remain: false }),
         };
         (!matches!(fate, Fate::AnswerLost)).then_some(CoordinationReply { number, reply: Some(reply) })
     }

@@ -6,8 +6,8 @@
 //! the token gets an entry of its own: its sender has learned something about the key that an older holder must no
 //! longer change.
 //!
-//! This protects each partition separately. Another partition learns of a newer token with the first write that brings
-//! it.
+//! This protects each partition separately, and needs no viewleader. From protocol level 0.8 on, a write must also pass the check in
+//! `transactions/grant_checks.rs`, which protects all partitions.
 //!
 //! The partition believes every token. So the driver must only pass on tokens that the viewleaders have issued, or that
 //! the partition has seen before ([`Replica::has_seen_fence`](crate::Replica::has_seen_fence)). A partition that had

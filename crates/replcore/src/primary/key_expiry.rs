@@ -13,7 +13,7 @@
 //!   restarts it.
 //! - **Edits** of a key, such as an increment, create a new version with the rest of the old lifetime.
 //! - **Leases.** The lifetime can be that of a lease. Then the driver waits until the viewleaders say that the lease
-//!   has ended, and takeovers here make no difference.
+//!   has ended, and takeovers here make no difference. `lease_keys.rs` is faster, for the keys that the viewleaders know of.
 //! - **Locked keys** expire after their transaction.
 //! - **Leftovers.** If a key is written again without a lifetime, the hidden record of its old version stays until that
 //!   lifetime ends. Then it is deleted alone. There is at most one such record per key.
@@ -66,6 +66,10 @@ impl KeyExpiry {
     /// The timers for the last page of hidden records are started.
     pub(super) fn on_listed(&mut self) {
         self.has_listed = true;
+    }
+
+    pub(super) fn has_listed(&self) -> bool {
+        self.has_listed
     }
 
     /// False if the key's TTL is certainly not over. This reads nothing from the state.

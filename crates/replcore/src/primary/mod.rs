@@ -8,6 +8,7 @@
 //! - `reads.rs`: confirms reads and answers them
 //! - `scans.rs` with `pages.rs`, `key_expiry.rs`, `fencing.rs`, `transactions/`: what clients can do beyond single writes and reads
 //! - `expired_keys.rs`: deletes keys whose TTL is over before a request sees them
+//! - `lease_keys.rs`: deletes the keys of a lease that has ended, and reports when they are gone
 //! - `filling.rs`, `snapshot_sender.rs`: fill replicas that need more than the log
 
 mod admission;
@@ -18,6 +19,7 @@ pub(crate) mod filling;
 mod follower_progress;
 mod key_expiry;
 mod lag;
+mod lease_keys;
 mod mutations;
 pub(crate) mod pages;
 mod read_queue;
@@ -42,9 +44,9 @@ use read_queue::{ReadKind, ReadQueue};
 use rustc_hash::FxHashSet;
 use scans::Scans;
 use snapshot_sender::ChunkTaken;
-use std::collections::VecDeque;
-use transactions::Transactions;
-use types::{Batch, Configuration, ErrorCode, NodeId, Seq, Term, TransactionOutcome, WriteOutcome};
+use std::collections::{BTreeMap, VecDeque};
+use transactions::{LeaderSays, Transactions};
+use types::{AttemptId, Batch, Configuration, ErrorCode, LeaseId, NodeId, Seq, Term, TransactionOutcome, WriteOutcome};
 
 /// One primary in one term.
 #[derive(Clone, Hash, Debug)]
@@ -65,6 +67,8 @@ pub(crate) struct Primary {
     scans: Scans,
     transactions: Transactions,
     key_expiry: KeyExpiry,
+    /// P89 (keys of leases): ended leases whose keys are being deleted.
+    ended_leases: BTreeMap<LeaseId, Deletion>,
     fence_records: FenceRecords,
     /// Time without progress while something waits.
     stuck_ticks: u32,
@@ -81,6 +85,17 @@ struct PendingWrite {
     seq: Seq,
     handle: RequestHandle,
     outcome: Outcome,
+}
+
+/// What the deletion of a lease's keys waits for, before it looks for more.
+#[derive(Clone, Hash, Debug)]
+struct Deletion {
+    /// Checks and transactions that may have found the lease alive, and have not committed their writes here.
+    attempts: Vec<AttemptId>,
+    /// Its own last entry.
+    appended: Seq,
+    /// It has found no more keys, and its report waits among the reads.
+    is_done: bool,
 }
 
 /// The answer once the entry is committed.
@@ -110,6 +125,7 @@ impl Primary {
             scans: Scans::default(),
             transactions: Transactions::new(start),
             key_expiry: KeyExpiry::default(),
+            ended_leases: BTreeMap::new(),
             fence_records: FenceRecords::new(local.settings.fence_records_max),
             stuck_ticks: 0,
             patience: Patience::default(),
@@ -148,7 +164,11 @@ impl Primary {
         event: Event,
     ) -> Result<(), StateDamaged> {
         match event {
-            Event::Flush => self.flush(local),
+            Event::Flush => {
+                self.delete_keys_of_leases(local, state)?;
+                self.begin_check(local);
+                self.flush(local);
+            }
             Event::StateRead { to, snapshot, applied, records } => {
                 self.on_state_read(local, (to, snapshot), applied, records);
             }
@@ -156,8 +176,12 @@ impl Primary {
                 let refusal = Answer::Error(ErrorCode::Unavailable);
                 event.request().into_iter().for_each(|handle| local.outbox.reply(handle, refusal.clone()));
             }
-            Event::Mutate { handle, proposal } => self.on_mutate(local, state, handle, proposal)?,
-            Event::Transact { handle, proposal } => self.on_transact(local, state, handle, *proposal)?,
+            Event::Mutate { handle, proposal } => {
+                self.on_mutate(local, state, handle, proposal, LeaderSays::NotAsked)?
+            }
+            Event::Transact { handle, proposal } => {
+                self.on_transact(local, state, handle, *proposal, LeaderSays::NotAsked)?
+            }
             Event::FromPartition { message } => self.on_transaction_message(local, state, message)?,
             Event::NewPrimaries { partitions } => self.repeat_transactions(local, |it| partitions.contains(&it)),
             Event::Read { handle, key } => self.on_read(local, handle, ReadKind::Key(key)),
@@ -171,6 +195,8 @@ impl Primary {
             Event::RequestsTimedOut { handles } => self.on_requests_timed_out(local, handles),
             Event::KeysExpired { keys } => self.on_keys_expired(local, state, keys)?,
             Event::GrantsEnded { ended } => self.on_grants_ended(local, state, &ended)?,
+            Event::GrantsChecked { check, answer } => self.on_grants_checked(local, state, check, answer.as_deref())?,
+            Event::DeleteKeysOf { lease } => self.on_lease_ended(lease),
             Event::Forget { before } => self.on_forget(local, before),
             _ => {}
         }

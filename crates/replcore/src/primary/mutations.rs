@@ -2,7 +2,7 @@
 
 use super::admission::Admission;
 use super::read_queue::{ReadKind, WaitingRead};
-use super::transactions::{Conflict, LockWaiter, holds, holds_at};
+use super::transactions::{Conflict, LeaderSays, LockWaiter, Needs, holds, holds_at, question_of_mutation};
 use super::{Outcome, PendingWrite, Primary, key_expiry};
 use crate::effect::{Answer, RequestHandle};
 use crate::event::Proposal;
@@ -25,6 +25,7 @@ impl Primary {
         state: &dyn State,
         handle: RequestHandle,
         proposal: Proposal,
+        leader: LeaderSays<'_>,
     ) -> Result<(), StateDamaged> {
         // P28 (request IDs): a retry gets the first answer, once its entry is committed.
         if let Some(outcome) = local.data.requests.outcome(proposal.id) {
@@ -43,6 +44,13 @@ impl Primary {
             return Ok(());
         }
         let mutation = &proposal.mutation;
+        // P86 (exact fences).
+        let question = question_of_mutation(local, mutation);
+        if leader.must_ask(&question) {
+            let needs = Needs { question, keys: vec![(mutation.key.clone(), true)], ranges: Vec::new() };
+            self.join_check(local, handle, LockWaiter::Mutate(handle, proposal), needs);
+            return Ok(());
+        }
         let admission = self.admit_write(local, state, once((&mutation.key, true)), mutation.fence.as_ref())?;
         let (new_fence, fence_seen) = match admission {
             Admission::Admitted { new_fence, fence_seen } => (new_fence, fence_seen),
@@ -59,6 +67,10 @@ impl Primary {
                 return Ok(());
             }
         };
+        if let Some(refusal) = leader.refusal(&question) {
+            self.answer_as_read(handle, refusal, Seq(0));
+            return Ok(());
+        }
         let key = RecordKey::user(mutation.key.clone());
         // P12 (conditions see appended entries).
         let (version, seen) = local.data.newest_version(&key, state)?;
@@ -84,10 +96,7 @@ impl Primary {
             MutationKind::Delete => None,
         };
         let outcome = WriteOutcome { version: local.data.log.last().seq.next(), replaced: version.is_some() };
-        let expiry = match &mutation.kind {
-            MutationKind::PutExpiring { lifetime, .. } => Some(key_expiry::hidden_change(&mutation.key, *lifetime)),
-            _ => None,
-        };
+        let expiry = mutation.kind.lifetime().map(|lifetime| key_expiry::hidden_change(&mutation.key, lifetime));
         let batch = Batch {
             changes: new_fence.into_iter().chain([Change { key, value }]).chain(expiry).collect(),
             request: Some(Remembered { id: proposal.id, stamp: proposal.stamp, outcome }),

@@ -12,11 +12,11 @@ use crate::transaction_message::TransactionBody;
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
-use types::{AttemptId, ErrorCode, ListedRange, RangeQuery, Seq};
+use types::{AttemptId, ErrorCode, LeaseId, ListedRange, RangeQuery, Seq};
 
 #[derive(Clone, Hash, Debug)]
 pub(super) struct WaitingRead {
-    /// The client's request. `None` if the answer goes to another partition.
+    /// The client's request. `None` if the answer goes to another partition, or to the viewleaders.
     pub(super) handle: Option<RequestHandle>,
     pub(super) kind: ReadKind,
 }
@@ -36,6 +36,8 @@ pub(super) enum ReadKind {
     Answer { answer: Answer, seen: Seq },
     /// This message to the home of a transaction, once everything up to `seen` is committed.
     Message { attempt: AttemptId, body: TransactionBody, seen: Seq },
+    /// P89 (keys of leases): the report that this lease has no keys here, once everything up to `seen` is committed.
+    KeysGone { lease: LeaseId, seen: Seq },
 }
 
 impl ReadKind {
@@ -44,7 +46,11 @@ impl ReadKind {
         match self {
             ReadKind::Key(key) => std::slice::from_ref(key),
             ReadKind::Keys(keys) => keys,
-            ReadKind::Page(_) | ReadKind::Check(_) | ReadKind::Answer { .. } | ReadKind::Message { .. } => &[],
+            ReadKind::Page(_)
+            | ReadKind::Check(_)
+            | ReadKind::Answer { .. }
+            | ReadKind::Message { .. }
+            | ReadKind::KeysGone { .. } => &[],
         }
     }
 }
@@ -141,6 +147,11 @@ impl ReadQueue {
         self.examined_at = committed;
         self.recount();
         Some(ReadyReads { reads, has_round })
+    }
+
+    /// Keys were unlocked without a commit.
+    pub(super) fn look_again(&mut self) {
+        self.examined_at = Seq(0);
     }
 
     /// Takes back reads that are not ready after all.

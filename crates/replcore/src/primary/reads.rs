@@ -6,7 +6,7 @@ use super::pages::Stored;
 use super::read_queue::{ReadKind, WaitingRead};
 use super::scans::Scan;
 use super::{Primary, key_expiry};
-use crate::effect::{Answer, KeyVersion, RequestHandle};
+use crate::effect::{Answer, Effect, KeyVersion, RequestHandle};
 use crate::local_replica::LocalReplica;
 use crate::message::Body;
 use crate::state::{State, StateDamaged};
@@ -169,10 +169,17 @@ impl Primary {
                     None => Answer::Page(local.data.empty_page(None)),
                 }
             }
-            ReadKind::Answer { seen, .. } | ReadKind::Message { seen, .. } if *seen > local.data.committed => {
+            ReadKind::Answer { seen, .. } | ReadKind::Message { seen, .. } | ReadKind::KeysGone { seen, .. }
+                if *seen > local.data.committed =>
+            {
                 return Ok(ReadStatus::Uncommitted);
             }
             ReadKind::Answer { answer, .. } => answer.clone(),
+            ReadKind::KeysGone { lease, .. } => {
+                self.ended_leases.remove(lease);
+                local.outbox.push(Effect::ReportKeysGone { lease: *lease });
+                return Ok(ReadStatus::Answered);
+            }
             ReadKind::Message { attempt, body, .. } => {
                 self.send_final(local, attempt.home, *attempt, body.clone());
                 return Ok(ReadStatus::Answered);

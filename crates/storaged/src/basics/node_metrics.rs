@@ -62,6 +62,10 @@ pub(crate) fn show_all(config: &Config) {
     show_histogram("storaged_log_records_per_burst", "Log records that a shard writes together");
     show_counter("storaged_impossible_messages_total", "Messages dropped because no correct node sends them");
     show_counter("storaged_prefetches_total", "Requests whose records another thread read first");
+    show_counter(
+        "storaged_unanswered_checks_total",
+        "Questions about locks and leases that no leader answered in time",
+    );
     show_counter("storaged_unconfirmed_tokens_total", "Writes refused because their fencing token was not confirmed");
     show_gauge("storaged_leader_session", "The name of storaged_viewleader_connected in version 0.1");
     show_histogram("storaged_burst_records", "The name of storaged_log_records_per_burst in version 0.1");

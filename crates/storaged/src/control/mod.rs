@@ -22,6 +22,7 @@ pub(crate) mod user_table;
 pub(crate) mod view_installer;
 
 use replcore::Event;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::{ClusterId, EndedGrants, Epoch, LeaseId, NodeId, PartitionId, View};
 
@@ -41,6 +42,8 @@ pub(crate) enum ViewleaderEvent {
     ForReplica(PartitionId, Box<Event>),
     /// Keys that are bound to these leases expire now.
     LeasesEnded(Vec<LeaseId>),
+    /// P89 (keys of leases): these partitions must delete the keys of these leases, and report that.
+    DeleteLeaseKeys(BTreeSet<(LeaseId, PartitionId)>),
     /// Partitions may forget the fencing tokens of these grants.
     GrantsEnded(EndedGrants),
     /// The viewleaders have issued more fencing tokens: see [`crate::messaging::fencing_tokens`].

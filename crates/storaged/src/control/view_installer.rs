@@ -120,6 +120,12 @@ impl ViewInstaller {
             ViewleaderEvent::ForReplica(partition, event) => {
                 self.shards.of(partition).send(ShardInput::ForReplica(partition, event)).await;
             }
+            ViewleaderEvent::DeleteLeaseKeys(places) => {
+                for (lease, partition) in places {
+                    let event = Box::new(replcore::Event::DeleteKeysOf { lease });
+                    self.shards.of(partition).send(ShardInput::ForReplica(partition, event)).await;
+                }
+            }
             ViewleaderEvent::LeasesEnded(leases) => {
                 let leases: Arc<[LeaseId]> = leases.into();
                 self.shards.broadcast(|| ShardInput::LeasesEnded(leases.clone())).await;

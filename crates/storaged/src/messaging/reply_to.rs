@@ -117,7 +117,9 @@ fn explanation(code: ErrorCode) -> &'static str {
         ErrorCode::ShuttingDown => "the node is shutting down; ask another",
         ErrorCode::Damaged => "the data on this node is damaged; it is rebuilt from other replicas",
         ErrorCode::NotBootstrapped => "the cluster has no partition map yet: start more storage nodes",
-        ErrorCode::NoLeader => "the viewleaders have no leader at the moment; try again",
+        ErrorCode::NoLeader => {
+            "no leading viewleader has confirmed the write's lock or lease; nothing was done, try again"
+        }
         ErrorCode::Refused => "refused",
         ErrorCode::Internal => "a bug; please report it",
         ErrorCode::DiskFull => {

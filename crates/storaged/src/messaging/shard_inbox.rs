@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use types::{EndedGrants, EntryId, Generation, LeaseId, NodeId, PartitionId, Seq, Term, View};
+use types::{AttemptId, EndedGrants, EntryId, Generation, GrantAnswer, LeaseId, NodeId, PartitionId, Seq, Term, View};
 use wal::SegmentNumber;
 
 /// How many inputs a shard's queue holds before senders have to wait. An input is a whole batch.
@@ -46,6 +46,8 @@ pub(crate) enum ShardInput {
     LeasesEnded(Arc<[LeaseId]>),
     /// The partitions that asked about ended grants may forget the fencing tokens of these grants.
     GrantsEnded(Arc<EndedGrants>),
+    /// P86 (exact fences): the leader's answer for these checks, or `None` if there is none in time.
+    GrantsChecked(Vec<AttemptId>, Option<Arc<GrantAnswer>>),
     /// The viewleaders have issued more fencing tokens. Some writes may be waiting for them.
     FencingTokensIssued,
     /// Hand the entries that these partitions have committed so far to the engine, and answer when the engine has them.
@@ -61,7 +63,7 @@ pub(crate) enum ShardInput {
     /// A backup wants all writes to wait for a moment, or to continue, and asks for the last committed entry of each partition.
     HoldWrites { hold: u64, release: bool, answer: oneshot::Sender<HeldWrites> },
     /// Asks for the transactions whose writes readers are waiting for.
-    HidingAttempts(oneshot::Sender<Vec<types::AttemptId>>),
+    HidingAttempts(oneshot::Sender<Vec<AttemptId>>),
     /// From a stream of watches.
     Watch(FeedInput),
     /// Answer the pending requests, then end.

@@ -7,6 +7,7 @@ use crate::basics::failure::NodeFailure;
 use crate::basics::identity::AcceptedIdentity;
 use crate::basics::partition_traffic::PartitionTraffic;
 use crate::control::ViewleaderEvent;
+use crate::control::session::grant_checks;
 use crate::control::storage_report::{StorageCounter, StorageReport};
 use crate::control::view_installer::ViewInstaller;
 use crate::messaging::fencing_tokens::FencingTokens;
@@ -197,6 +198,7 @@ impl NodeRuntime {
             disk_space: disk_monitor.space(),
             memory: memory.clone(),
         };
+        let grant_checks = grant_checks::run(reports.clone(), shards.clone());
         let counter = StorageCounter {
             reusable_bytes: disk_monitor.reusable_bytes(),
             report: storage_report,
@@ -227,6 +229,7 @@ impl NodeRuntime {
         helpers.spawn(peers.follow_view());
         helpers.spawn(installer.run(events, rewrite_queue));
         helpers.spawn(forwarding);
+        helpers.spawn(grant_checks);
         helpers.spawn(trimmer.run());
         helpers.spawn(counter.run());
         helpers.spawn(scrub_worker.run());

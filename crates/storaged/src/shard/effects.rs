@@ -2,6 +2,7 @@
 
 use super::ticks::state::TICK_MS;
 use super::worker::Shard;
+use crate::messaging::reports::grants::GrantInput;
 use crate::messaging::reports::incidents::Stuck;
 use crate::messaging::reports::serving::Followers;
 use crate::messaging::shard_inbox::Completion;
@@ -38,6 +39,12 @@ impl Shard {
                 Effect::WantEndedGrants => {
                     self.replicas.awaiting_grants.insert(slot);
                     self.context.fencing_tokens.set_wants_ended_grants(true);
+                }
+                Effect::CheckGrants { check, question } => {
+                    self.context.reports.grants.push(GrantInput::Check(check, question))
+                }
+                Effect::ReportKeysGone { lease } => {
+                    self.context.reports.grants.push(GrantInput::KeysGone(lease, partition))
                 }
                 Effect::Serving { term } => self.on_serving(slot, partition, term),
                 Effect::DeleteData { generation } => self.context.applier.delete(Keyspace { partition, generation }),

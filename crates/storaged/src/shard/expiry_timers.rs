@@ -76,6 +76,12 @@ impl SlotTimers<'_> {
         self.clock.time()
     }
 
+    pub(crate) fn keys_of_lease(&self, lease: LeaseId) -> Vec<Bytes> {
+        let own = (self.slot, Bytes::new())..(self.slot + 1, Bytes::new());
+        let keys = self.timers.leases.get(&lease).map(|bound| bound.keys.range(own));
+        keys.into_iter().flatten().map(|(_, key)| key.clone()).collect()
+    }
+
     /// P31 (expired keys): whether the key's TTL may have ended. This is true for every key if a timer in the file may be due.
     pub(crate) fn may_have_expired(&self, key: &Bytes) -> bool {
         let timer = self.timers.keys.get(&self.slot).and_then(|timers| timers.get(key));

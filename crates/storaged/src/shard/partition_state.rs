@@ -6,7 +6,7 @@ use bytes::Bytes;
 use engine::{Engine, EngineError, Keyspace};
 use replcore::{RequestHandle, State, StateDamaged};
 use std::cell::{Cell, RefCell};
-use types::{Generation, PartitionId, Record, RecordKey, RecordKind, Seq, Time};
+use types::{Generation, LeaseId, PartitionId, Record, RecordKey, RecordKind, Seq, Time};
 
 /// Page sizes for reading hidden records when a term begins. The shard serves nothing else meanwhile.
 const PAGE_RECORDS: usize = 1024;
@@ -76,6 +76,10 @@ impl State for PartitionState<'_> {
 
     fn may_have_expired(&self, key: &Bytes) -> bool {
         self.timers.may_have_expired(key)
+    }
+
+    fn keys_of_lease(&self, lease: LeaseId) -> Vec<Bytes> {
+        self.timers.keys_of_lease(lease)
     }
 
     fn list(&self, generation: Generation, kind: RecordKind) -> Result<Vec<(Bytes, Record)>, StateDamaged> {

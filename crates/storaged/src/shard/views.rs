@@ -30,6 +30,9 @@ impl Shard {
         let own = changed.filter(|partition| partition.0 as usize % self.context.count == self.context.index);
         let mut slots: BTreeSet<usize> = own.map(|partition| self.slot_of(partition)).collect();
         slots.extend(&self.replicas.awaiting_view);
+        if view.level != before.level {
+            slots.extend(self.replicas.iter().map(|hosted| self.slot_of(hosted.replica.partition())));
+        }
         self.pass_view_to_replicas(view, slots);
         if let Some(event) = Event::new_primaries(&before, view) {
             // P59 (known cures): a replica with an unfinished transaction gets ticks, or will from the end of this burst.

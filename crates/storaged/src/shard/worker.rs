@@ -259,6 +259,11 @@ impl Shard {
                     self.step(slot, Event::GrantsEnded { ended: ended.clone() });
                 }
             }
+            ShardInput::GrantsChecked(checks, answer) => {
+                for check in checks {
+                    self.step(self.slot_of(check.home), Event::GrantsChecked { check, answer: answer.clone() });
+                }
+            }
             // The input only wakes the shard. Each burst checks the writes that wait for fencing tokens.
             ShardInput::FencingTokensIssued => {}
             ShardInput::ApplyCommitted(scope, done) => self.apply_committed(scope, done),

@@ -7,7 +7,7 @@ use types::LeaseId;
 /// A client's request to hold a lock.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Claim {
-    /// The client's name.
+    /// The client's name, for people.
     pub client: String,
     /// The lease that the claim belongs to.
     pub lease: LeaseId,
@@ -17,4 +17,20 @@ pub struct Claim {
     pub bound: bool,
     /// Shown to clients that observe the lock.
     pub value: Bytes,
+}
+
+/// What makes two claims on a lock those of one client. The later claim then replaces the earlier one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Identity {
+    /// P90 (a holder's name is a label): the same name and lease. Locks that outlive their leases have nothing but the name.
+    Lease,
+    /// The same name, as in the log entries of version 0.7.
+    Name,
+}
+
+impl Identity {
+    pub(super) fn is_same(self, one: &Claim, other: &Claim) -> bool {
+        one.client == other.client
+            && (self == Identity::Name || one.lease == other.lease || !(one.bound || other.bound))
+    }
 }

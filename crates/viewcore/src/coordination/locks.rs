@@ -7,6 +7,7 @@
 //! The fencing tokens of all locks come from one counter, which never goes back. So a lock that is free needs no
 //! record.
 
+use super::claim::Identity;
 use super::{Claim, Done, Leases, Outcome, Refusal};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,6 +43,9 @@ pub struct Locks {
     /// The number of all claims, both granted and waiting.
     #[serde(skip)]
     claims: usize,
+    /// The tokens of all holders.
+    #[serde(skip)]
+    held: BTreeSet<FencingToken>,
 }
 
 /// The stored part of [`Locks`].
@@ -54,7 +58,8 @@ struct Stored {
 impl From<Stored> for Locks {
     fn from(Stored { tokens_minted, locks }: Stored) -> Self {
         let claims = locks.values().map(|lock| 1 + lock.queue.len()).sum();
-        Locks { tokens_minted, locks, claims, retired_tokens: FencingToken(0) }
+        let held = locks.values().map(|lock| lock.holder.token).collect();
+        Locks { tokens_minted, locks, claims, held, retired_tokens: FencingToken(0) }
     }
 }
 
@@ -72,6 +77,11 @@ impl Locks {
     /// The token of this claim, if it holds the lock.
     pub fn token_of(&self, name: &str, lease: LeaseId, number: u64) -> Option<FencingToken> {
         self.get(name).filter(|lock| is_of(&lock.holder.claim, lease, number)).map(|lock| lock.holder.token)
+    }
+
+    /// Whether the grant with this token still lasts.
+    pub fn is_held_with(&self, token: FencingToken) -> bool {
+        self.held.contains(&token)
     }
 
     /// The newest fencing token of all locks. Storage nodes accept no newer token.
@@ -104,7 +114,7 @@ impl Locks {
 
     /// The grants that have ended. An ended grant never comes back, so a member that is behind may report this, too.
     pub fn ended_grants(&self) -> EndedGrants {
-        EndedGrants::new(FencingToken(self.tokens_minted), self.locks.values().map(|lock| lock.holder.token))
+        EndedGrants::new(FencingToken(self.tokens_minted), self.held.iter().copied())
     }
 
     /// The number of claims that wait before this one, if it waits for the lock.
@@ -116,7 +126,7 @@ impl Locks {
         &mut self,
         leases: &mut Leases,
         name: &str,
-        claim: &Claim,
+        (claim, identity): (&Claim, Identity),
         wait: bool,
         touched: &mut BTreeSet<String>,
     ) -> Outcome {
@@ -132,7 +142,7 @@ impl Locks {
             return Ok(Done::Held(token));
         };
         let held = &lock.holder.claim;
-        if held.client == claim.client {
+        if identity.is_same(held, claim) {
             // A retry, or another request of a client that is identified only by its name.
             if is_of(held, claim.lease, claim.number) || !(held.bound || claim.bound) {
                 return Ok(Done::Held(lock.holder.token));
@@ -142,6 +152,7 @@ impl Locks {
             let token = self.next_token();
             let granted = Holding { claim: claim.clone(), token };
             let before = std::mem::replace(&mut self.get_mut(name).holder, granted);
+            self.held.remove(&before.token);
             self.replaced(leases, name, &before.claim, claim.lease);
             touched.insert(name.to_owned());
             return Ok(Done::Held(token));
@@ -149,7 +160,8 @@ impl Locks {
         if !wait {
             return Err(Refusal::HeldBy { holder: held.client.clone() });
         }
-        if let Some(ahead) = lock.queue.iter().position(|waiting| waiting.client == claim.client) {
+        let own = lock.queue.iter().position(|waiting| waiting.client == claim.client && waiting.lease == claim.lease);
+        if let Some(ahead) = own.or_else(|| lock.queue.iter().position(|waiting| identity.is_same(waiting, claim))) {
             if is_of(&lock.queue[ahead], claim.lease, claim.number) {
                 return Ok(Done::Queued { ahead });
             }
@@ -256,6 +268,7 @@ impl Locks {
                 None => return,
             },
         };
+        self.held.remove(&before.token);
         leases.claim_over(before.claim.lease, before.claim.number);
         self.update_lease(leases, name, before.claim.lease);
     }
@@ -276,8 +289,10 @@ impl Locks {
         leases.set_claimed(lease, name, is_claimed);
     }
 
+    /// The token for a grant that begins now.
     fn next_token(&mut self) -> FencingToken {
         self.tokens_minted += 1;
+        self.held.insert(FencingToken(self.tokens_minted));
         FencingToken(self.tokens_minted)
     }
 

@@ -7,6 +7,7 @@
 //! # Guarantees
 //!
 //! - A lock has at most one holder. Only the holder can release it.
+//! - P90 (a holder's name is a label): a client with another lease waits, whatever its name.
 //! - Waiting clients get a lock in the order in which they asked for it.
 //! - When a lease ends, the locks that were taken on it are free, and claims on it stop waiting.
 //! - Every request can be repeated, however late, and takes effect only once. So a client that got no answer asks
@@ -26,10 +27,11 @@
 //!
 //! A client that holds a lock may be suspended, and continue after its lease has ended. Therefore each grant of a lock
 //! has a *fencing token* that is greater than all earlier ones. A write to the storage nodes can carry the lock's name
-//! and token, and is refused if its partition has seen a newer token. This module issues the tokens. It also tells the
-//! storage nodes which grants have ended ([`Locks::ended_grants`]), so that they need not remember every lock.
+//! and token, and is refused if that grant has ended. This module issues the tokens, and answers the storage nodes' questions about
+//! them ([`Coordination::answer`]).
 
 mod claim;
+mod key_places;
 pub mod lease_ages;
 pub mod lease_clock;
 pub mod leases;
@@ -37,21 +39,26 @@ pub mod locks;
 mod request;
 
 pub use claim::Claim;
+pub use key_places::KeyPlaces;
 pub use lease_ages::{LeaseAges, TimeReport};
 pub use lease_clock::{LeaseClock, LedTime};
 pub use leases::{Lease, Leases};
 pub use locks::{Holding, Lock, Locks};
 pub use request::{Done, Outcome, Refusal, Request, check_lock_name};
 
+use claim::Identity;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{FencingToken, LeaseId};
+use types::{FencingToken, GrantAnswer, GrantQuestion, LeaseId, PartitionId};
 
 /// All leases and locks. Snapshots contain its encoding: append fields, never reorder them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Coordination {
     leases: Leases,
     locks: Locks,
+    /// Snapshots contain these separately, from protocol level 0.8 on.
+    #[serde(skip)]
+    key_places: KeyPlaces,
 }
 
 impl Coordination {
@@ -62,6 +69,36 @@ impl Coordination {
     /// All locks that are held.
     pub fn locks(&self) -> &Locks {
         &self.locks
+    }
+
+    /// The partitions that may have keys of each lease.
+    pub fn key_places(&self) -> &KeyPlaces {
+        &self.key_places
+    }
+
+    /// Restores [`Coordination::key_places`] from a snapshot.
+    pub fn set_key_places(&mut self, key_places: KeyPlaces) {
+        self.key_places = key_places;
+    }
+
+    /// P89 (keys of leases): what has to be committed with [`Request::PlaceKeys`] before this question is answered.
+    pub fn new_places(&self, question: &GrantQuestion) -> Vec<(LeaseId, PartitionId)> {
+        let is_new = |(lease, partition): &(LeaseId, PartitionId)| {
+            !self.leases.has_ended(*lease) && !self.key_places.contains(*lease, *partition)
+        };
+        question.leases.iter().copied().filter(is_new).collect()
+    }
+
+    /// P86 (exact fences): the answer to a storage node. This state must contain everything that was committed before the question
+    /// arrived, and its [new places](Coordination::new_places).
+    pub fn answer(&self, question: &GrantQuestion) -> GrantAnswer {
+        let ended_leases =
+            question.leases.iter().filter(|(lease, partition)| !self.key_places.contains(*lease, *partition));
+        GrantAnswer {
+            ended_tokens: question.tokens.iter().copied().filter(|token| !self.locks.is_held_with(*token)).collect(),
+            ended_leases: ended_leases.map(|(lease, _)| *lease).collect(),
+            newest_token: self.locks.tokens_issued(),
+        }
     }
 
     /// The owners of leases, for a snapshot.
@@ -117,7 +154,21 @@ impl Coordination {
                 let over: Vec<LeaseId> = expired.iter().filter(is_over).map(|(lease, _)| *lease).collect();
                 Ok(Done::Expired(over.into_iter().filter(|lease| self.end_lease(*lease, touched)).count()))
             }
-            Request::Acquire { name, claim, wait } => self.locks.acquire(&mut self.leases, name, claim, *wait, touched),
+            Request::Acquire { name, claim, wait } => {
+                self.locks.acquire(&mut self.leases, name, (claim, Identity::Lease), *wait, touched)
+            }
+            Request::AcquireByName { name, claim, wait } => {
+                self.locks.acquire(&mut self.leases, name, (claim, Identity::Name), *wait, touched)
+            }
+            Request::PlaceKeys(places) => {
+                let alive = places.iter().filter(|(lease, _)| self.leases.get(*lease).is_some());
+                alive.for_each(|(lease, partition)| self.key_places.add(*lease, *partition));
+                Ok(Done::Noted)
+            }
+            Request::KeysGone(places) => {
+                places.iter().for_each(|(lease, partition)| self.key_places.on_keys_gone(*lease, *partition));
+                Ok(Done::Noted)
+            }
             Request::Release { name, client, token } => {
                 self.locks.release(&mut self.leases, name, client, *token, touched)
             }
@@ -140,6 +191,7 @@ impl Coordination {
     fn end_lease(&mut self, lease: LeaseId, touched: &mut BTreeSet<String>) -> bool {
         let Some(ended) = self.leases.remove(lease) else { return false };
         self.locks.lease_ended(&mut self.leases, lease, &ended.claims, touched);
+        self.key_places.on_lease_ended(lease);
         true
     }
 }

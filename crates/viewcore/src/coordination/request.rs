@@ -4,7 +4,7 @@ use super::claim::Claim;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN, LOCK_NAME_BYTES_MAX, LOCK_VALUE_BYTES_MAX};
-use types::{FencingToken, LeaseId, RequestId};
+use types::{FencingToken, LeaseId, PartitionId, RequestId};
 
 /// A request for leases or locks. The log contains its encoding, which names variants and fields by their position:
 /// append new ones at the end, never reorder or remove any.
@@ -24,8 +24,8 @@ pub enum Request {
     /// Ends expired leases. Each comes with the renewal that the leader's clock counted from. A [`TimeReport`](super::TimeReport) is
     /// encoded as this request, too.
     Expire(Vec<(LeaseId, u64)>),
-    /// Takes a lock.
-    Acquire {
+    /// [`Request::Acquire`] before protocol level 0.8: the claim replaces any other with the same client's name.
+    AcquireByName {
         /// The name of the lock.
         name: String,
         /// The client and its lease.
@@ -68,6 +68,19 @@ pub enum Request {
     SkipNumbers(u32),
     /// Issue only lease IDs after this one, so that no client of an earlier cluster or group renews another client's lease.
     RetireLeases(u64),
+    /// Takes a lock. This request and all that follow need protocol level 0.8.
+    Acquire {
+        /// The name of the lock.
+        name: String,
+        /// The client and its lease.
+        claim: Claim,
+        /// Whether to wait if the lock is held. Otherwise the request is refused then.
+        wait: bool,
+    },
+    /// P89 (keys of leases): these partitions are about to bind keys to these leases.
+    PlaceKeys(Vec<(LeaseId, PartitionId)>),
+    /// P89 (keys of leases): these partitions have deleted the keys of these ended leases.
+    KeysGone(Vec<(LeaseId, PartitionId)>),
 }
 
 impl Request {
@@ -84,6 +97,7 @@ impl Request {
                 check_ttl(*ttl_ms)
             }
             Request::KeepAlive(_) | Request::Revoke(_) | Request::Expire(_) => Ok(()),
+            Request::PlaceKeys(_) | Request::KeysGone(_) => Ok(()),
             Request::RetireTokens(through) if *through > RETIRED_TOKENS_MAX => {
                 Err(Refusal::Invalid(format!("no cluster has issued the fencing token {}", through.0)))
             }
@@ -91,7 +105,7 @@ impl Request {
                 Err(Refusal::Invalid(format!("no cluster has issued the lease ID {through}")))
             }
             Request::RetireTokens(_) | Request::SkipNumbers(_) | Request::RetireLeases(_) => Ok(()),
-            Request::Acquire { name, claim, .. } => {
+            Request::Acquire { name, claim, .. } | Request::AcquireByName { name, claim, .. } => {
                 check_lock_name(name)?;
                 check_name("client", &claim.client)?;
                 check_value(&claim.value)
@@ -133,6 +147,8 @@ pub enum Done {
     Abandoned,
     /// The newest token. All later ones are greater.
     TokensRetired(FencingToken),
+    /// The places of keys are up to date.
+    Noted,
 }
 
 /// Why a request changed nothing: one line for the client's user.

@@ -119,7 +119,8 @@ fn no_viewleader_majority(facts: &Facts) -> Option<Verdict> {
     let missing: Vec<&Viewleader> = facts.missing_viewleaders().collect();
     let (all, there) = (facts.viewleaders.len(), facts.viewleaders.len() - missing.len());
     if there > all / 2 {
-        let meaning = "Reads and writes don't need one. Locks, leases and failovers wait for the new leader.";
+        let meaning =
+            "Reads and plain writes don't need one. Locks, leases, their writes and failovers wait for the new leader.";
         let verdict = said(Level::Care, "The viewleaders are electing a leader.", meaning);
         return Some(verdict.advise("Nothing to do. It takes about a second.", ""));
     }
@@ -129,8 +130,8 @@ fn no_viewleader_majority(facts: &Facts) -> Option<Verdict> {
         let verdict = said(Level::Bad, "The viewleaders have no majority.", meaning);
         return Some(verdict.advise(format!("Start the viewleader at {}, with the same --peers.", first.address), ""));
     }
-    let meaning = "Reads and writes don't need them, but nobody watches the storage nodes now. If one fails, no other takes \
-                   over, and locks and leases can't change.";
+    let meaning = "Reads and plain writes don't need them, but nobody watches the storage nodes now. If one fails, no other takes \
+                   over. Locks and leases can't change, and writes with them are refused.";
     let verdict = said(Level::Bad, "The viewleaders have no majority.", meaning);
     let verdict = verdict.then(format!("{needed} of {all} viewleaders are enough."));
     if let Some(why) = sick_servers::why_missing(first) {

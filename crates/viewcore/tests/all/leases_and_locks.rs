@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt::Write;
-use types::{FencingToken, LeaseId, RequestId};
+use types::{FencingToken, GrantQuestion, LeaseId, PartitionId, RequestId};
 use viewcore::coordination::{Claim, Coordination, Done, LeaseClock, Outcome, Request};
 
 /// A group of one member that commits at once, and the clocks of its leaders.
@@ -63,6 +63,7 @@ fn show(outcome: &Outcome) -> String {
         Ok(Done::Released(was_held)) => format!("released, was held: {was_held}"),
         Ok(Done::Abandoned) => "abandoned".to_owned(),
         Ok(Done::TokensRetired(newest)) => format!("tokens retired through {newest}"),
+        Ok(Done::Noted) => "noted".to_owned(),
         Err(refusal) => format!("refused: {refusal}"),
     }
 }
@@ -102,7 +103,7 @@ impl goldenscript::Runner for World {
                 let id = lease(args.next_pos().ok_or("which?")?)?;
                 self.apply(&Request::Revoke(id))
             }
-            // lock NAME CLIENT on=LEASE claim=N [bound=no] [wait=no]
+            // lock NAME CLIENT on=LEASE claim=N [bound=no] [wait=no] [level=0.7]
             "lock" => {
                 let name = args.next_pos().ok_or("which?")?.to_owned();
                 let claim = Claim {
@@ -113,7 +114,10 @@ impl goldenscript::Runner for World {
                     value: Bytes::new(),
                 };
                 let wait = args.take_key("wait") != Some("no");
-                self.apply(&Request::Acquire { name, claim, wait })
+                match args.take_key("level") {
+                    Some("0.7") => self.apply(&Request::AcquireByName { name, claim, wait }),
+                    _ => self.apply(&Request::Acquire { name, claim, wait }),
+                }
             }
             // release NAME CLIENT TOKEN
             "release" => {
@@ -188,6 +192,34 @@ fn scripts() {
     }
 }
 
+/// P89 (keys of leases). Guards against a key that is bound to an ended lease, a revocation that waits for too few or too many
+/// partitions, and records that outlive their lease.
+#[test]
+fn a_lease_leaves_only_its_own_partitions_to_clean_up() {
+    let mut coordination = Coordination::default();
+    let apply = |coordination: &mut Coordination, request| coordination.apply(&request, &mut BTreeSet::new()).unwrap();
+    for counter in 1..=2 {
+        apply(&mut coordination, Request::Grant { request: RequestId { client: 1, counter }, ttl_ms: 5_000 });
+    }
+    let ([with_keys, without_keys, unknown], [p3, p4]) = ([1, 2, 9].map(LeaseId), [3, 4].map(PartitionId));
+    let question =
+        GrantQuestion { leases: [(with_keys, p3), (with_keys, p4), (unknown, p3)].into(), ..Default::default() };
+    let places = coordination.new_places(&question);
+    apply(&mut coordination, Request::PlaceKeys(places.clone()));
+    assert_eq!(coordination.answer(&question).ended_leases, [unknown].into());
+    assert_eq!(coordination.new_places(&question), [(unknown, p3)]);
+    for request in [Request::Revoke(without_keys), Request::Revoke(with_keys), Request::PlaceKeys(places)] {
+        apply(&mut coordination, request);
+    }
+    assert_eq!(coordination.answer(&question).ended_leases, [with_keys, unknown].into());
+    assert_eq!(coordination.key_places().leftover_of(without_keys), None);
+    for partition in [p3, p4] {
+        assert_eq!(coordination.key_places().leftover_of(with_keys), Some(partition));
+        apply(&mut coordination, Request::KeysGone(vec![(with_keys, partition)]));
+    }
+    assert_eq!(*coordination.key_places(), Default::default());
+}
+
 fn requests() -> impl Strategy<Value = Request> {
     let lease = || (1u64..7).prop_map(LeaseId);
     let name = || (0u8..3).prop_map(|name| format!("lock-{name}"));
@@ -210,9 +242,9 @@ fn requests() -> impl Strategy<Value = Request> {
 /// Checks what must hold in every state.
 fn check(coordination: &Coordination) {
     for (name, lock) in coordination.locks().iter() {
-        let mut clients = BTreeSet::from([&lock.holder.claim.client]);
+        let mut clients = BTreeSet::from([(&lock.holder.claim.client, lock.holder.claim.lease)]);
         for claim in &lock.queue {
-            assert!(clients.insert(&claim.client), "{name}: {} has two claims", claim.client);
+            assert!(clients.insert((&claim.client, claim.lease)), "{name}: {} has two claims", claim.client);
             let lease = coordination.leases().get(claim.lease).expect("a waiting claim has a living lease");
             assert!(lease.claims().any(|claimed| claimed == name), "{name}: the lease does not know the waiting claim");
         }
@@ -267,7 +299,10 @@ proptest! {
                     Request::Release { name: released, client, token } => {
                         released == name && client == &claim.client && *token == was.holder.token
                     }
-                    Request::Acquire { name: acquired, claim: new, .. } => acquired == name && new.client == claim.client,
+                    // P90 (a holder's name is a label).
+                    Request::Acquire { name: acquired, claim: new, .. } => {
+                        acquired == name && new.client == claim.client && new.lease == claim.lease
+                    }
                     _ => claim.bound && coordination.leases().get(claim.lease).is_none(),
                 };
                 prop_assert!(is_allowed, "{request:?} has ended {:?}", was.holder);
@@ -291,6 +326,8 @@ proptest! {
             for token in &issued {
                 prop_assert_eq!(ended.contains(*token), !held.contains(token), "{}", token);
             }
+            let answer = coordination.answer(&GrantQuestion { tokens: issued.clone(), ..GrantQuestion::default() });
+            prop_assert_eq!(answer.ended_tokens, &issued - &held);
             // The client repeats the request, because it did not get the answer.
             let (mut again, mut touched) = (coordination.clone(), BTreeSet::new());
             let repeated = again.apply(request, &mut touched);

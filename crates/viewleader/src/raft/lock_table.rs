@@ -21,6 +21,7 @@ pub(crate) struct LockTable {
 struct Inner {
     applied: RwLock<Coordination>,
     watched: Mutex<HashMap<String, watch::Sender<()>>>,
+    leftovers: watch::Sender<()>,
 }
 
 impl LockTable {
@@ -42,11 +43,21 @@ impl LockTable {
         watched.entry(name.to_owned()).or_default().subscribe()
     }
 
+    /// P89 (keys of leases): signals whenever the leftovers of ended leases may have changed.
+    pub(crate) fn watch_leftovers(&self) -> watch::Receiver<()> {
+        self.inner.leftovers.subscribe()
+    }
+
     pub(super) fn apply(&self, state: &ClusterState, requests: &[coordination::Request]) -> Outcome {
         let mut touched = BTreeSet::new();
         let mut applied = self.inner.applied.write().unwrap_or_else(PoisonError::into_inner);
+        let had_leftovers = !applied.key_places().leftovers().is_empty();
         let outcome = state.coordinate(&mut applied, requests, &mut touched);
+        let has_leftovers = !applied.key_places().leftovers().is_empty();
         drop(applied);
+        if had_leftovers || has_leftovers {
+            self.inner.leftovers.send_replace(());
+        }
         let mut watched = self.inner.watched.lock().unwrap_or_else(PoisonError::into_inner);
         for name in touched {
             // Sending fails if there are no watchers left.
@@ -60,6 +71,7 @@ impl LockTable {
     /// Replaces everything with the content of a snapshot, and signals a change to all watchers.
     pub(super) fn replace(&self, coordination: Coordination) {
         *self.inner.applied.write().unwrap_or_else(PoisonError::into_inner) = coordination;
+        self.inner.leftovers.send_replace(());
         let mut watched = self.inner.watched.lock().unwrap_or_else(PoisonError::into_inner);
         watched.retain(|_, watchers| watchers.send(()).is_ok());
     }

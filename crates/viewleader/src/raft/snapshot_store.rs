@@ -21,8 +21,8 @@ use tokio::sync::{Mutex, watch};
 use types::access::Users;
 use types::placement::GroupSize;
 use types::{DirectoryKey, FencingToken, LeaseId, NodeId, ProtocolLevel};
-use viewcore::coordination::LeaseAges;
 use viewcore::coordination::lease_ages::NO_LEASE;
+use viewcore::coordination::{KeyPlaces, LeaseAges};
 use viewcore::{ClusterState, Coordination, Security};
 
 const FILE: &str = "snapshot";
@@ -31,8 +31,6 @@ const NEW_FILE: &str = "snapshot.new";
 /// P83 (protocol level): from level 0.8 on, the content begins with this byte and the level, as four bytes in big-endian order.
 /// Content without a level begins with the version of the [`codec`].
 const LEVEL_FOLLOWS: u8 = 2;
-/// No encoded group size begins with this byte, so the formats can't be confused.
-const REPLICATION_CHOSEN: u8 = 100;
 
 /// Splits encoded content into its protocol level and the rest.
 fn split_level(data: &[u8]) -> (ProtocolLevel, &[u8]) {
@@ -75,7 +73,9 @@ pub(super) struct SnapshotContent {
     /// Encoded after the offset, if an operator has set a group size. Members of version 0.5 refuse such a snapshot.
     #[serde(skip)]
     pub(super) group_size: Option<GroupSize>,
-    /// Encoded as [`REPLICATION_CHOSEN`] between the offset and the group size, if it is true. That takes protocol level 0.8.
+    /// From protocol level 0.8 on, the offset and the group size are always encoded, and this field and the next follow.
+    #[serde(skip)]
+    pub(super) key_places: KeyPlaces,
     #[serde(skip)]
     pub(super) is_replication_chosen: bool,
 }
@@ -137,22 +137,27 @@ impl SnapshotContent {
             version_offset: state.version_offset,
             group_size: state.chosen_group_size,
             is_replication_chosen: state.is_replication_chosen,
+            key_places: coordination.key_places().clone(),
         }
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, CodecError> {
-        let content = match (self.version_offset, self.group_size) {
-            (offset, group_size) if self.is_replication_chosen => {
-                codec::encode(&(self, offset, REPLICATION_CHOSEN, group_size))
-            }
+        let level = self.state.level();
+        if level > ProtocolLevel::V0_7 {
+            let content = codec::encode(&(
+                self,
+                self.version_offset,
+                self.group_size,
+                &self.key_places,
+                self.is_replication_chosen,
+            ))?;
+            return Ok([&[LEVEL_FOLLOWS][..], &level.0.to_be_bytes(), &content].concat());
+        }
+        match (self.version_offset, self.group_size) {
             (0, None) => codec::encode(self),
             (offset, None) => codec::encode(&(self, offset)),
             (offset, Some(group_size)) => codec::encode(&(self, offset, group_size)),
-        }?;
-        Ok(match self.state.level() {
-            ProtocolLevel::V0_7 => content,
-            level => [&[LEVEL_FOLLOWS][..], &level.0.to_be_bytes(), &content].concat(),
-        })
+        }
     }
 
     /// Returns the cluster state, the highest member ID and the coordination state, with the separately stored fields put back into them.
@@ -169,7 +174,9 @@ impl SnapshotContent {
             version_offset,
             group_size,
             is_replication_chosen,
+            key_places,
         } = self;
+        coordination.set_key_places(key_places);
         state.is_replication_chosen = is_replication_chosen;
         (state.version_offset, state.chosen_group_size) = (version_offset, group_size);
         // If the ages are missing, leases just last longer.
@@ -181,13 +188,28 @@ impl SnapshotContent {
         (state, highest_member_id, coordination)
     }
 
-    /// Decodes a snapshot, also one of an earlier version. The first versions stored only the cluster state. Their
-    /// groups could not change their members yet, so the membership contains the highest member ID.
+    /// Decodes a snapshot, also one of an earlier version.
     pub(super) fn decode(data: &[u8]) -> Result<SnapshotContent, CodecError> {
         let (level, data) = split_level(data);
         if level > ProtocolLevel::NEWEST {
             return Err(CodecError::Malformed(format!("a newer version has written it, at protocol level {level}")));
         }
+        let mut content = if level == ProtocolLevel::V0_7 {
+            SnapshotContent::decode_without_level(data)?
+        } else {
+            let (content, version_offset, group_size, key_places, is_replication_chosen) = codec::decode(data)?;
+            SnapshotContent { version_offset, group_size, key_places, is_replication_chosen, ..content }
+        };
+        content.state.restore_level(level);
+        let checked = content.state.check().and_then(|()| content.coordination.check());
+        let checked = checked.and_then(|()| content.security.check());
+        checked.map_err(|what| CodecError::Malformed(what.to_owned()))?;
+        Ok(content)
+    }
+
+    /// The first versions stored only the cluster state. Their groups could not change their members yet, so the membership contains
+    /// the highest member ID.
+    fn decode_without_level(data: &[u8]) -> Result<SnapshotContent, CodecError> {
         let with_offset = |_: CodecError| {
             let (content, version_offset) = codec::decode(data)?;
             Ok(SnapshotContent { version_offset, ..content })
@@ -195,11 +217,6 @@ impl SnapshotContent {
         let with_group_size = |_: CodecError| {
             let (content, version_offset, group_size) = codec::decode(data)?;
             Ok(SnapshotContent { version_offset, group_size: Some(group_size), ..content })
-        };
-        let with_replication = |_: CodecError| {
-            let (content, version_offset, mark, group_size): (_, _, u8, _) = codec::decode(data)?;
-            let is_replication_chosen = mark == REPLICATION_CHOSEN;
-            Ok(SnapshotContent { version_offset, group_size, is_replication_chosen, ..content })
         };
         let without_backups = |_: CodecError| {
             let older: WithoutBackups = codec::decode(data)?;
@@ -228,20 +245,14 @@ impl SnapshotContent {
         };
         let state_only =
             |_: CodecError| Ok(SnapshotContent { state: codec::decode(data)?, ..SnapshotContent::default() });
-        let mut content: SnapshotContent = codec::decode(data)
+        codec::decode(data)
             .or_else(with_offset)
             .or_else(with_group_size)
-            .or_else(with_replication)
             .or_else(without_backups)
             .or_else(without_security)
             .or_else(without_keys)
             .or_else(without_coordination)
-            .or_else(state_only)?;
-        content.state.restore_level(level);
-        let checked = content.state.check().and_then(|()| content.coordination.check());
-        let checked = checked.and_then(|()| content.security.check());
-        checked.map_err(|what| CodecError::Malformed(what.to_owned()))?;
-        Ok(content)
+            .or_else(state_only)
     }
 }
 

@@ -319,18 +319,22 @@ fn a_snapshot_keeps_the_group_size() {
     }
 }
 
-/// Guards against an alarm about `--replication` that returns after a restart.
+/// Guards against a member that forgets, with its log, where a lease has keys (P89), or that the replication was chosen.
 #[test]
-fn a_snapshot_keeps_that_the_replication_was_chosen() {
+fn a_snapshot_keeps_what_level_0_8_has_added() {
     use super::snapshot_store::SnapshotContent;
-    use types::placement::GroupSize;
-
-    for size in [None, Some(GroupSize::Unlimited), Some(GroupSize::Auto), Some(GroupSize::Nodes(8))] {
-        for is_chosen in [false, true] {
-            let mut state = viewcore::ClusterState::default();
-            (state.chosen_group_size, state.is_replication_chosen) = (size, is_chosen);
-            let bytes = SnapshotContent::new(&state, 3, &viewcore::Coordination::default()).encode().unwrap();
-            assert_eq!(SnapshotContent::decode(&bytes).unwrap().restore().0, state);
-        }
-    }
+    use types::{ClusterId, LeaseId, PartitionCount, PartitionId, ProtocolLevel, RequestId};
+    use viewcore::coordination::Request;
+    let (mut state, mut coordination) = (viewcore::ClusterState::default(), viewcore::Coordination::default());
+    let partition_count = PartitionCount::new(4).unwrap();
+    let bootstrap = viewcore::Bootstrap { cluster: ClusterId(7), partition_count, replication: 1, expected_nodes: 1 };
+    state.apply(&viewcore::Command::Bootstrap(bootstrap)).unwrap();
+    state.restore_level(ProtocolLevel::V0_8);
+    (state.is_replication_chosen, state.chosen_group_size) = (true, Some(types::placement::GroupSize::Nodes(8)));
+    let grant = |counter| Request::Grant { request: RequestId { client: 1, counter }, ttl_ms: 5_000 };
+    let places = vec![(LeaseId(1), PartitionId(2)), (LeaseId(2), PartitionId(3))];
+    let requests = [grant(1), grant(2), Request::PlaceKeys(places), Request::Revoke(LeaseId(2))];
+    state.coordinate(&mut coordination, &requests, &mut Default::default()).unwrap();
+    let bytes = SnapshotContent::new(&state, 3, &coordination).encode().unwrap();
+    assert_eq!(SnapshotContent::decode(&bytes).unwrap().restore(), (state, 3, coordination));
 }

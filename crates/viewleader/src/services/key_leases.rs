@@ -1,6 +1,9 @@
 //! Tells a storage node which leases have ended, so that it deletes the keys that are bound to them (`dhtctl setr
 //! --lease`).
 //!
+//! This also reaches keys that were written before protocol level 0.8, or in a cluster whose viewleaders were founded anew. The
+//! viewleaders know no places for those, so [`super::grant_questions`] can't.
+//!
 //! The node names the leases of its keys in its heartbeats. This member answers from its own applied state. That state
 //! may be behind, but a lease that has ended there has ended for good. If this member has never seen a lease, it first
 //! catches up with the group. Until then the keys stay.

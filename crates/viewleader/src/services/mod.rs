@@ -2,6 +2,7 @@
 //!
 //! - [`leaders_calls`]: passes each call to one of the following.
 //! - [`node_session`]: a storage node's session with the leader. The node registers, sends heartbeats and reports, and gets views.
+//! - [`grant_questions`], [`key_leases`]: what that session tells the node about locks and leases.
 //! - [`views`]: the view and its changes.
 //! - [`status`]: the state of the cluster, for operators.
 //! - [`overview`]: the same for the web console. [`facts`] and [`alarms`] collect what is wrong for both.
@@ -23,6 +24,7 @@ mod cluster_metrics;
 mod coordination;
 mod facts;
 mod forward_to_leader;
+mod grant_questions;
 mod key_leases;
 mod leaders_calls;
 mod members;

@@ -7,6 +7,7 @@
 //! node sends is checked before it is used. An invalid message ends the session with one line that says why.
 
 use super::activation_batcher::ActivationBatcher;
+use super::grant_questions::{self, Leftovers};
 use super::key_leases::KeyLeases;
 use super::node_messages::{self, existing};
 use super::trust_generations::TrustGenerations;
@@ -37,6 +38,7 @@ use viewcore::leader::NewStart;
 use viewcore::notes::Start;
 use viewcore::{ClusterState, Command, Done, Event, Refusal, Registration};
 use wire::convert::{Malformed, cluster_to_wire, error, required, start_from_wire};
+use wire::grant_questions::{answer_to_wire, places_from_wire, places_to_wire, question_from_wire};
 use wire::health::troubles_from_wire;
 use wire::v1;
 use wire::v1::leader_message::Message as ToNode;
@@ -274,6 +276,7 @@ impl LeadersService {
         };
         let session = Session {
             key_leases: KeyLeases::default(),
+            leftovers: Leftovers::new(&self.group),
             node,
             incarnation,
             marks: self.marks.clone(),
@@ -331,6 +334,7 @@ async fn check_last_start_has_ended(leader: &LeaderHandle, node: NodeId, new: &R
 
 struct Session {
     key_leases: KeyLeases,
+    leftovers: Leftovers,
     node: NodeId,
     incarnation: Incarnation,
     marks: KnownMarks,
@@ -384,6 +388,7 @@ impl Session {
                     Ok(()) => self.push_changes().await,
                     Err(_) => Err(End::Gone),
                 },
+                Ok(()) = self.leftovers.changes.changed() => self.send_leftovers().await,
                 issued = self.issuance.next() => self.send(ToNode::Credentials(certificates::to_wire(&issued))).await,
                 Some(reply) = proposals.next(), if !proposals.is_empty() => match reply {
                     Some(reply) => self.send(reply).await,
@@ -425,6 +430,12 @@ impl Session {
         Ok(())
     }
 
+    /// P89 (keys of leases).
+    async fn send_leftovers(&mut self) -> Result<(), End> {
+        let places = self.leftovers.take(&self.group, &self.sent, self.node);
+        if places.is_empty() { Ok(()) } else { self.send(ToNode::DeleteLeaseKeys(places_to_wire(places))).await }
+    }
+
     async fn send(&self, message: ToNode) -> Result<(), End> {
         let message = v1::LeaderMessage { message: Some(message) };
         match timeout(self.read_timeout, self.out.send(Ok(message))).await {
@@ -451,6 +462,8 @@ impl Session {
                 if let Some(ended) = self.key_leases.check(&self.group, leases).await {
                     self.send(ToNode::LeasesEnded(ended)).await?;
                 }
+                self.leftovers.send_again();
+                self.send_leftovers().await?;
                 if heartbeat.wants_ended_grants {
                     let ended = self.group.lock_table().read().locks().ended_grants();
                     self.send(ToNode::GrantsEnded((&ended).into())).await?;
@@ -529,6 +542,24 @@ impl Session {
                         Err(Refusal::StaleTerm { .. }) => return None,
                         Err(refusal) => ToNode::Refused(error(refusal.code(), refusal.to_string())),
                     })
+                })));
+            }
+            FromNode::GrantQuestion(question) => {
+                let ((number, question), group) = (question_from_wire(question), self.group.clone());
+                question.leases.iter().try_for_each(|(_, partition)| existing(partition.0, count).map(drop))?;
+                // P83 (protocol level): the answer may need a command that members of 0.7 can't read.
+                if self.state.borrow().level() < ProtocolLevel::V0_8 {
+                    return Err(End::refused(ErrorCode::Invalid, "a question about grants needs protocol level 0.8"));
+                }
+                return Ok(Some(Box::pin(async move {
+                    Some(ToNode::GrantAnswer(answer_to_wire(number, grant_questions::answer(&group, &question).await)))
+                })));
+            }
+            FromNode::LeaseKeysGone(keys) => {
+                let group = self.group.clone();
+                return Ok(Some(Box::pin(async move {
+                    grant_questions::note_keys_gone(&group, places_from_wire(&keys)).await;
+                    None
                 })));
             }
             FromNode::Suspect(v1::Suspect { node }) => self.send_event(Event::Suspect(NodeId(node))).await?,

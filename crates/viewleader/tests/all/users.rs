@@ -99,7 +99,7 @@ async fn leases_and_locks_belong_to_their_users() {
     let released = Request::Release(v1::ReleaseLock { name: "bob/jobs".into(), client: "c".into(), token: 1 });
     let abandoned = Request::Abandon(v1::AbandonClaim { name: "ann/x".into(), lease, claim: 1 });
     for (what, request) in [
-        ("end a lease", Request::Revoke(v1::RevokeLease { lease })),
+        ("end a lease", Request::Revoke(v1::RevokeLease { lease, with_progress: false })),
         ("look at a lease", Request::ListLeases(v1::ListLeases { lease })),
         ("take a lock with a foreign lease", acquire("ann/x", lease)),
         ("give up a foreign claim", abandoned),
@@ -132,8 +132,8 @@ async fn leases_and_locks_belong_to_their_users() {
     assert_eq!(kept.gone, [lease], "ann renews a foreign lease");
     let Reply::Kept(kept) = ask(member, &bob, renewal).await else { panic!("no answer") };
     assert!(kept.gone.is_empty());
-    let ended = ask(member, &root, Request::Revoke(v1::RevokeLease { lease })).await;
-    assert!(matches!(ended, Reply::Revoked(v1::LeaseRevoked { was_alive: true })), "{ended:?}");
+    let ended = ask(member, &root, Request::Revoke(v1::RevokeLease { lease, with_progress: false })).await;
+    assert!(matches!(ended, Reply::Revoked(v1::LeaseRevoked { was_alive: true, .. })), "{ended:?}");
 }
 
 /// Guards against a user who guesses the next lease ID, and ends that lease while it is being granted to someone else. If
@@ -152,7 +152,9 @@ async fn requests_for_future_leases_are_not_committed() {
     for lease in 1..=10 {
         let renewal = Request::Keep(v1::KeepLeases { leases: vec![lease] });
         ask(member, &Sender::Unnamed, renewal.clone()).await;
-        for request in [Request::Revoke(v1::RevokeLease { lease }), acquire("ann/x", lease), renewal] {
+        for request in
+            [Request::Revoke(v1::RevokeLease { lease, with_progress: false }), acquire("ann/x", lease), renewal]
+        {
             ask(member, &as_user(2), request).await;
         }
     }

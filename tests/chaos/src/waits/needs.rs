@@ -11,7 +11,7 @@ pub(crate) struct Needs {
     pub(crate) partitions: BTreeSet<PartitionId>,
     /// The partitions of other transactions that may lock those keys. A lock stays while its transaction can't finish.
     pub(crate) of_lock_holders: BTreeSet<PartitionId>,
-    /// With partitions, it is their primaries that ask the viewleaders, to confirm a fencing token.
+    /// With partitions, it is their primaries that ask the viewleaders, to confirm a fence or a lease.
     pub(crate) viewleaders: bool,
     /// P30 (agreed time).
     pub(crate) agreed_time: bool,

@@ -22,7 +22,7 @@ use types::limits::LEASE_TTL_MIN;
 use types::{Condition, Fence};
 
 const LOCKS: usize = 3;
-/// Keys per lock. Fencing works per partition, so each key is checked separately.
+/// Keys per lock. Versions order the writes of one key, so each key is checked separately.
 const KEYS: usize = 2;
 /// How long to queue for a lock.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -173,7 +173,7 @@ impl LocksWorkload {
         }
     }
 
-    /// Returns false once a newer holder has written.
+    /// Returns false once the grant has ended.
     async fn write(&self, worker: &WorkloadClient, guard: &HeldLock, key: usize) -> bool {
         let key = guarded(&guard.name, key);
         let token = guard.token;

@@ -63,7 +63,7 @@ pub(crate) async fn keep_a_lock(process: &Process) -> Option<()> {
     Some(())
 }
 
-/// Adds to a number: a lock, a fenced read, and a fenced write. Like a process that was paused, it doesn't look at its lease
+/// Adds to a number: a lock, a plain or fenced read, and a fenced write. Like a process that was paused, it doesn't look at its lease
 /// before it writes.
 pub(crate) async fn count_under_a_lock(process: &Process) {
     while process.goes_on() {
@@ -80,11 +80,12 @@ async fn count_once(process: &Process) -> Option<()> {
     locked(&ledger.counter).holders.push(Arc::downgrade(&lease));
     let fence = Fence::new(held.name, held.token);
     let work = async {
-        let next: u64 =
-            match process.try_call("a fenced read", client.get_fenced("counter", Some(fence.clone()))).await.ok()? {
-                Some(found) => std::str::from_utf8(&found.value).ok()?.parse::<u64>().ok()? + 1,
-                None => 1,
-            };
+        // P86 (exact fences): a plain read is enough.
+        let reading = client.get_fenced("counter", Some(fence.clone()).filter(|_| world.below(3) == 0));
+        let next: u64 = match process.try_call("a read under a lock", reading).await.ok()? {
+            Some(found) => std::str::from_utf8(&found.value).ok()?.parse::<u64>().ok()? + 1,
+            None => 1,
+        };
         world.pause(0, 300).await;
         let put = client.put_fenced("counter", next.to_string(), Condition::None, Some(fence));
         let PutOutcome::Done(_) = process.try_call("a fenced put", put).await.ok()? else { return None };
@@ -107,6 +108,42 @@ async fn count_once(process: &Process) -> Option<()> {
         never = judge => never,
         done = work => done,
     }
+}
+
+/// P89 (keys of leases): registers under a lease, and revokes it. Then its keys must be gone, and stay gone.
+pub(crate) async fn register_and_leave(process: &Process) {
+    while process.goes_on() {
+        register_once(process).await;
+        process.world.pause(200, 1500).await;
+    }
+}
+
+async fn register_once(process: &Process) -> Option<()> {
+    let Process { world, client, coordination, host, .. } = process;
+    let lease = process.call("a grant", coordination.grant_without_renewal(LONG_TTL)).await?;
+    let keys = [0, 1].map(|number| format!("registered/{host}/{lease}/{number}"));
+    let put = |key: &String| client.put_with_lease(key.clone(), "up", lease, Condition::None, None);
+    process.call("a put with a lease", put(&keys[0])).await;
+    let revoking = async {
+        world.pause(0, 20).await;
+        process.call("a revocation", coordination.revoke(lease)).await
+    };
+    // The second put may be on its way when the lease ends.
+    let revoked = tokio::select! {
+        revoked = revoking => revoked,
+        never = async { (put(&keys[1]).await.is_ok(), std::future::pending().await).1 } => never,
+    };
+    revoked?;
+    world.count("revoked leases");
+    if put(&keys[0]).await.is_ok() {
+        process.violated("leases", &format!("a put with lease {lease} has succeeded after its end"));
+    }
+    for key in keys {
+        if process.call("a read", client.get(key.clone())).await?.is_some() {
+            process.violated("leases", &format!("{key} is there after its lease was revoked"));
+        }
+    }
+    Some(())
 }
 
 /// Cancels calls of `lock`, while their lease lives on. None of them may leave a claim behind.

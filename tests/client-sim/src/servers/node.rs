@@ -9,19 +9,20 @@ use client::NodeStreams;
 use daemon::Environment;
 use dispatcher::{Failure, Response};
 use replcore::{
-    Answer, Effect, Event, Gathering, Proposal, Recovered, Replica, RequestDigest, RequestHandle, Settings, State,
-    StateDamaged, TransactionProposal, VersionOffset,
+    Answer, Effect, Event, Gathering, GrantQuestions, Proposal, Recovered, Replica, RequestDigest, RequestHandle,
+    Settings, State, StateDamaged, TransactionProposal, VersionOffset,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use storaged::watches::{FeedInput, LogReader, WatchFeeds, WatchHost};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use types::{
-    ClusterId, Epoch, ErrorCode, Generation, NodeId, PartitionCount, PartitionId, Record, RecordKey, RecordKind, Seq,
-    Stamp, View,
+    AttemptId, ClusterId, Epoch, ErrorCode, Generation, GrantAnswer, NodeId, PartitionCount, PartitionId, Record,
+    RecordKey, RecordKind, Seq, Stamp, View,
 };
+use wire::grant_questions::places_to_wire;
 use wire::requests::{ClientOperation, LogOutcome};
 use wire::v1;
 use wire::v1::node_message::Message as Report;
@@ -67,6 +68,7 @@ pub(super) struct Inner {
     feeds: WatchFeeds,
     /// For the session.
     pub(super) reports: Vec<Report>,
+    pub(super) grant_questions: GrantQuestions,
     /// By partition: the term in which it is served here, or 0.
     pub(super) serving: BTreeMap<u32, u64>,
 }
@@ -77,6 +79,9 @@ pub(super) struct Node {
     pub(super) environment: Environment,
     pub(super) view: watch::Sender<Arc<View>>,
     pub(super) inner: Mutex<Inner>,
+    /// A replica has a question for the session.
+    pub(super) asks: Notify,
+    began: Instant,
     forwarding: NodeStreams,
     mailboxes: BTreeMap<String, mpsc::UnboundedSender<Mail>>,
 }
@@ -92,6 +97,8 @@ pub(super) fn start_all(network: &Network, is_old: bool) -> Vec<Arc<Node>> {
             is_old,
             view: watch::Sender::new(Arc::new(no_view)),
             inner: Mutex::default(),
+            asks: Notify::new(),
+            began: Instant::now(),
             forwarding: NodeStreams::through(environment.connector()),
             mailboxes: mailboxes.clone(),
             environment,
@@ -159,7 +166,24 @@ impl Node {
                 late.chain(busy.map(|replica| (replica.partition(), Event::Tick))).collect()
             };
             events.into_iter().for_each(|(partition, event)| self.step(partition, event));
+            self.on_checks(None, GrantQuestions::give_up);
         }
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.began.elapsed().as_millis() as u64
+    }
+
+    /// Gives this answer to the checks that `which` returns.
+    pub(super) fn on_checks(
+        &self,
+        answer: Option<GrantAnswer>,
+        which: impl FnOnce(&mut GrantQuestions, u64) -> Vec<AttemptId>,
+    ) {
+        let (checks, answer) = (which(&mut locked(&self.inner).grant_questions, self.now_ms()), answer.map(Arc::new));
+        checks
+            .into_iter()
+            .for_each(|check| self.step(check.home, Event::GrantsChecked { check, answer: answer.clone() }));
     }
 
     /// Passes a client's request to a replica, or on to the primary.
@@ -277,6 +301,13 @@ impl Node {
                     holder: holder.unwrap_or_default().0,
                     waited_ms: waited_ticks * TICK.as_millis() as u32,
                 }));
+            }
+            Effect::CheckGrants { check, question } => {
+                inner.grant_questions.add(check, question);
+                self.asks.notify_one();
+            }
+            Effect::ReportKeysGone { lease } => {
+                inner.reports.push(Report::LeaseKeysGone(places_to_wire([(lease, of)])))
             }
             // The rest is about snapshots, damage and lifetimes, or comes with the session anyway.
             _ => {}

@@ -4,7 +4,7 @@ use super::hosts::VIEWLEADERS;
 use super::node::Node;
 use crate::network::{Host, address};
 use crate::world::{locked, ms};
-use replcore::Event;
+use replcore::{Event, GrantQuestions};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
@@ -13,6 +13,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use types::limits::HEARTBEAT_EVERY;
 use types::{ClusterId, Epoch, PartitionId, Term, View};
 use wire::convert::{apply_view_update, cluster_to_wire};
+use wire::grant_questions::{answer_from_wire, places_from_wire, question_to_wire};
 use wire::timing::SESSION_SILENCE_MAX;
 use wire::v1;
 use wire::v1::leader_message::Message as Down;
@@ -22,6 +23,7 @@ use wire::v1::node_message::Message as Up;
 pub(super) async fn keep(node: Arc<Node>, leader: Arc<Mutex<Host>>) {
     for viewleader in VIEWLEADERS.into_iter().cycle() {
         hold(&node, viewleader, &leader).await;
+        node.on_checks(None, |questions, _| questions.set_session(false));
         sleep(ms(20)).await;
     }
 }
@@ -58,6 +60,7 @@ async fn hold(node: &Node, viewleader: Host, leader: &Mutex<Host>) -> Option<()>
     node.accepted(types::NodeId(registered.node), Epoch(registered.accepted_at), view.partition_count);
     node.learn(view);
     *locked(leader) = viewleader;
+    node.on_checks(None, |questions, _| questions.set_session(true));
     let (mut heartbeats, mut heard_at, mut told) = (interval(HEARTBEAT_EVERY), Instant::now(), BTreeMap::new());
     while heard_at.elapsed() < SESSION_SILENCE_MAX {
         tokio::select! {
@@ -65,6 +68,7 @@ async fn hold(node: &Node, viewleader: Host, leader: &Mutex<Host>) -> Option<()>
                 heard_at = Instant::now();
                 hear(node, message.ok()??.message?)?;
             }
+            () = node.asks.notified() => {}
             _ = heartbeats.tick() => {
                 let mut inner = locked(&node.inner);
                 inner.reports.drain(..).try_for_each(send)?;
@@ -73,6 +77,10 @@ async fn hold(node: &Node, viewleader: Host, leader: &Mutex<Host>) -> Option<()>
                 let (epoch, serving) = (node.view().epoch.0, serving.collect());
                 send(Up::Heartbeat(v1::Heartbeat { epoch, serving, ..Default::default() }))?;
             }
+        }
+        node.on_checks(None, GrantQuestions::give_up);
+        while let Some((number, question)) = locked(&node.inner).grant_questions.next_question(node.now_ms()) {
+            send(Up::GrantQuestion(question_to_wire(number, question)))?;
         }
     }
     None
@@ -83,6 +91,15 @@ fn hear(node: &Node, message: Down) -> Option<()> {
         Down::View(update) => node.learn(apply_view_update(Some(&node.view()), update).ok()?),
         Down::Activated(v1::ActivatedReply { partition, term, accepted }) => {
             node.step(PartitionId(partition), Event::ActivationAnswered { term: Term(term), accepted });
+        }
+        Down::GrantAnswer(answer) => match answer_from_wire(answer) {
+            (number, None) => node.on_checks(None, |questions, _| questions.on_failure(number)),
+            (number, answer) => node.on_checks(answer, |questions, now_ms| questions.on_answer(number, now_ms)),
+        },
+        Down::DeleteLeaseKeys(keys) => {
+            places_from_wire(&keys)
+                .into_iter()
+                .for_each(|(lease, partition)| node.step(partition, Event::DeleteKeysOf { lease }));
         }
         Down::NotLeader(_) | Down::Refused(_) => return None,
         _ => {}

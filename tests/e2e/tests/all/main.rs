@@ -13,6 +13,7 @@ mod encryption;
 mod engines;
 mod etcd;
 mod everyday_commands;
+mod exact_fences;
 mod exports_and_backups;
 mod floods;
 mod foreign_servers;

@@ -455,12 +455,13 @@ async fn end_leases(playground: &Playground) -> Result<()> {
     let (kept, since) = (coordination.grant(kept_for).await?, Instant::now());
     let (revoked, expires) = (
         coordination.grant_without_renewal(Duration::from_secs(600)).await?,
-        coordination.grant_without_renewal(Duration::from_secs(2)).await?,
+        coordination.grant_without_renewal(Duration::from_secs(3)).await?,
     );
     let put = async |key: String, lease| client.put_with_lease(key, "x", lease, Condition::None, None).await;
     for number in 0..20 {
         put(format!("b-kept-{number}"), kept.id()).await?;
         put(format!("b-revoked-{number}"), revoked).await?;
+        coordination.keep_alive(expires).await?;
         put(format!("b-expires-{number}"), expires).await?;
     }
     put("b-freed".to_owned(), revoked).await?;

@@ -62,7 +62,9 @@ pub(super) fn history() -> Vec<Command> {
         Command::Operate(Operation::SetDuty { node: NodeId(3), duty: Duty::Cordoned }),
         Command::Activate(vec![(PartitionId(0), Term(5))]),
         register(Some(1), 2, 9),
+        Command::Coordinate(vec![Request::PlaceKeys(vec![(LeaseId(1), types::PartitionId(0))])]),
         Command::Coordinate(vec![Request::Revoke(LeaseId(1))]),
+        Command::Coordinate(vec![Request::KeysGone(vec![(LeaseId(1), types::PartitionId(0))])]),
         Command::OffsetVersions(1_000),
         Command::SetGroupSize(types::placement::GroupSize::Nodes(8)),
         Command::RaiseLevel { planned_on: Epoch(9), level: types::ProtocolLevel::V0_8 },
@@ -97,6 +99,7 @@ pub(super) fn apply(mut state: ClusterState, mut coordination: Coordination, com
     state.restore_level(types::ProtocolLevel::V0_7);
     (state.version_offset, state.chosen_group_size, state.is_replication_chosen) = (0, None, false);
     coordination.set_lease_owners(Default::default());
+    coordination.set_key_places(Default::default());
     coordination.set_lease_ages(Default::default());
     coordination.set_retired_tokens(FencingToken::default());
     let encoded = postcard::to_stdvec(&(&state, &coordination)).expect("any state can be encoded");

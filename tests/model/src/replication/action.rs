@@ -450,6 +450,8 @@ fn carry_out(state: &mut WorldState, id: NodeId, effect: Effect) {
         | Effect::ReportDamaged
         | Effect::WantView
         | Effect::WantEndedGrants
+        | Effect::CheckGrants { .. }
+        | Effect::ReportKeysGone { .. }
         | Effect::ReadState { .. }
         | Effect::HurryRead { .. }
         | Effect::Install { .. }

@@ -8,6 +8,7 @@ mod committed_kept;
 mod committed_logs;
 mod durable_before_answered;
 mod fencing;
+mod lease_keys;
 mod lists;
 mod one_primary;
 mod only_committed_applied;
@@ -26,7 +27,7 @@ use bytes::Bytes;
 use replcore::{Apply, CommittedChanges, Message, PersistRecord, Replica};
 use site::Verdict;
 use std::fmt;
-use types::{Fence, NodeId, Page, PageQuery, PartitionId, RequestId, Seq, Term, Time, View};
+use types::{Fence, LeaseId, NodeId, Page, PageQuery, PartitionId, RequestId, Seq, Term, Time, View};
 
 /// The invariant that was violated, and how.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,6 +48,7 @@ pub(crate) struct Invariants {
     violation: Option<Violation>,
     committed_logs: committed_logs::CommittedLogs,
     fencing: fencing::Fences,
+    lease_keys: lease_keys::LeaseKeys,
     requests_once: requests_once::RequestsOnce,
     one_primary: one_primary::OnePrimary,
     terms: terms_and_promises::Terms,
@@ -64,6 +66,7 @@ impl Invariants {
             violation: None,
             committed_logs: committed_logs::CommittedLogs::new(nodes, partitions),
             fencing: fencing::Fences::default(),
+            lease_keys: lease_keys::LeaseKeys::default(),
             requests_once: requests_once::RequestsOnce::new(partitions),
             one_primary: one_primary::OnePrimary::default(),
             terms: terms_and_promises::Terms::new(nodes, partitions),
@@ -90,8 +93,30 @@ impl Invariants {
     }
 
     /// A client sends a write with a fencing token.
-    pub(crate) fn fenced(&mut self, request: RequestId, fence: &Fence) {
-        self.fencing.asked(request, fence);
+    pub(crate) fn fenced(&mut self, request: RequestId, fence: &Fence, now: Micros) {
+        self.fencing.asked(request, fence, now);
+    }
+
+    /// A client sends a write with a lease.
+    pub(crate) fn leased(&mut self, request: RequestId, lease: LeaseId, now: Micros) {
+        self.lease_keys.asked(request, lease, now);
+    }
+
+    /// A node that asks the leader about no grant or lease has got this request.
+    pub(crate) fn arrived_at_level_0_7(&mut self, request: RequestId) {
+        self.fencing.arrived_at_level_0_7(request);
+        self.lease_keys.arrived_at_level_0_7(request);
+    }
+
+    /// P86 (exact fences): the time before which this request has to take effect.
+    pub(crate) fn end_of_grant(&self, request: RequestId) -> Option<Micros> {
+        self.fencing.end_of_grant(request)
+    }
+
+    /// A primary reports that it has no keys of this lease.
+    pub(crate) fn keys_gone(&mut self, site: Site<'_>, lease: LeaseId) {
+        let verdict = self.lease_keys.keys_gone(site.partition, lease);
+        self.note("keys of leases", site, verdict);
     }
 
     /// A replica is about to write a record.
@@ -121,6 +146,8 @@ impl Invariants {
                     self.note("expiry", site, verdict);
                     let verdict = self.fencing.committed(site.partition, &entry);
                     self.note("fencing", site, verdict);
+                    let verdict = self.lease_keys.committed(site.partition, &entry);
+                    self.note("keys of leases", site, verdict);
                     let verdict = self.lists.committed(&entry);
                     self.note("no phantoms", site, verdict);
                 }

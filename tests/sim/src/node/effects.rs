@@ -15,7 +15,9 @@ use crate::world::QUIET_START;
 use bytes::Bytes;
 use replcore::{Answer, Apply, Body, Effect, Event, Message, State, StateDamaged, TransactionMessage};
 use std::collections::BTreeMap;
-use types::{Epoch, Expiry, Generation, Lifetime, NodeId, PartitionId, Record, RecordKey, RecordKind, Seq, Term, Time};
+use types::{
+    Epoch, Expiry, Generation, LeaseId, Lifetime, NodeId, PartitionId, Record, RecordKey, RecordKind, Seq, Term, Time,
+};
 
 /// Far fewer than in production, like the records of a partition.
 const RUN_RECORDS_MAX: usize = 3;
@@ -43,6 +45,12 @@ impl State for PartitionState<'_> {
     fn may_have_expired(&self, key: &Bytes) -> bool {
         let timer = self.timers.get(&(self.partition, key.clone()));
         matches!(timer, Some(Expiry { lifetime: Lifetime::Until(end_ms), .. }) if *end_ms <= self.time.latest_ms)
+    }
+
+    fn keys_of_lease(&self, lease: LeaseId) -> Vec<Bytes> {
+        let own =
+            self.timers.iter().filter(|((of, _), it)| *of == self.partition && it.lifetime == Lifetime::Lease(lease));
+        own.map(|((_, key), _)| key.clone()).collect()
     }
 
     fn list(&self, _: Generation, kind: RecordKind) -> Result<Vec<(Bytes, Record)>, StateDamaged> {
@@ -73,6 +81,8 @@ impl Node {
             process.promises.0 += 1;
         }
         let shown = self.shown(&effects);
+        let gone = |effect: &Effect| if let Effect::ReportKeysGone { lease } = effect { Some(*lease) } else { None };
+        let cleared: Vec<LeaseId> = effects.iter().filter_map(gone).collect();
         for effect in effects {
             if self.process.is_none() {
                 return;
@@ -83,6 +93,7 @@ impl Node {
         let site = site(self.machine, process.start, partition, &ctx.disks, &ctx.machine_of, &ctx.lost);
         ctx.invariants.stepped(ctx.now, site, &process.replicas[partition.0 as usize]);
         shown.into_iter().for_each(|(key, version)| ctx.invariants.shown(site, key, version, time));
+        cleared.into_iter().for_each(|lease| ctx.invariants.keys_gone(site, lease));
     }
 
     /// The versions of keys that these effects show to readers.
@@ -306,6 +317,13 @@ impl Node {
             Effect::WantEndedGrants => {
                 // Late enough for the grant to end whose record made the primary ask.
                 ctx.process(2 * GRANT, machine, start, ProcessEvent::Input(NodeInput::GrantsEnded(partition)));
+            }
+            Effect::CheckGrants { check, question } => process.grant_questions.add(check, question),
+            Effect::ReportKeysGone { lease } => {
+                ctx.trace.note(now, &[16, machine as u64, lease.0], || {
+                    format!("{name}: {partition} has no keys of {lease}")
+                });
+                ctx.counts.leases_cleared += u64::from(ctx.key_places.remove(&(lease, partition)));
             }
             Effect::WantView => self.want_view(ctx),
         }

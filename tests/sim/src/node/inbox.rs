@@ -1,6 +1,6 @@
 //! Handles everything in a node's inbox, then flushes the replicas that were involved.
 
-use super::{Node, RECONNECT_EVERY};
+use super::{Node, RECONNECT_EVERY, grants};
 use crate::client::GRANT;
 use crate::context::Context;
 use crate::event_queue::MS;
@@ -12,7 +12,7 @@ use replcore::{
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use types::{EndedGrants, Epoch, ErrorCode, FencingToken, NodeId, PartitionId, Seq, Stamp};
+use types::{EndedGrants, Epoch, ErrorCode, FencingToken, NodeId, PartitionId, ProtocolLevel, Seq, Stamp};
 
 impl Node {
     pub(super) fn run(&mut self, ctx: &mut Context) {
@@ -22,6 +22,16 @@ impl Node {
         }
         for partition in &touched {
             self.step(ctx, *partition, Event::Flush);
+        }
+        // A failed check lets the next one begin.
+        while let failed = self.ask_about_grants(ctx)
+            && !failed.is_empty()
+        {
+            for (partition, event) in failed {
+                touched.insert(partition);
+                self.step(ctx, partition, event);
+                self.step(ctx, partition, Event::Flush);
+            }
         }
         self.ask_for_promises(ctx);
         for partition in touched {
@@ -110,6 +120,12 @@ impl Node {
                 let ended = EndedGrants::new(FencingToken(ctx.now / GRANT), []);
                 one(self, ctx, partition, Event::GrantsEnded { ended: Arc::new(ended) });
             }
+            NodeInput::AtLeader(number, question) => self.answer_as_leader(ctx, number, &question),
+            NodeInput::FromLeader(number, answer) => {
+                for (partition, event) in self.hear_about_grants(ctx, number, answer) {
+                    one(self, ctx, partition, event);
+                }
+            }
             NodeInput::Damaged(partition) => one(self, ctx, partition, Event::Damaged),
             NodeInput::View(view) => {
                 self.expect_clocks(ctx, &view);
@@ -135,6 +151,9 @@ impl Node {
             NodeInput::ClockQuestion { from, start, question } => self.tell_time(ctx, from, start, question),
             NodeInput::ClockAnswer { question, reading } => self.hear_time(ctx, question, reading),
             NodeInput::Tick => {
+                for (partition, event) in grants::leftovers(ctx) {
+                    one(self, ctx, partition, event);
+                }
                 let running = ctx.network.slow_peers(ctx.now, self.machine).filter(|(peer, _)| ctx.up[*peer]);
                 let delays_ms = running.filter_map(|(peer, ms)| Some((ctx.disks[peer].id?, ms)));
                 let delays = Delays::new(delays_ms, ctx.plan.tick_every / MS);
@@ -230,6 +249,11 @@ impl Node {
         }
         process.handles += 1;
         let (handle, partition) = (RequestHandle(process.handles), request.partition);
+        if let RequestBody::Mutate { id, .. } | RequestBody::Transact { id, .. } = &request.body
+            && process.told_view.as_ref().is_none_or(|view| view.level < ProtocolLevel::V0_8)
+        {
+            ctx.invariants.arrived_at_level_0_7(*id);
+        }
         let event = match &request.body {
             RequestBody::Get(key) => Event::read(handle, key.clone(), None),
             RequestBody::VouchedGet(key, term) => Event::read(handle, key.clone(), Some(*term)),

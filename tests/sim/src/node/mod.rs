@@ -6,6 +6,7 @@
 
 mod clocks;
 mod effects;
+mod grants;
 mod inbox;
 mod snapshot_pages;
 mod viewleader_session;
@@ -16,7 +17,9 @@ use crate::event_queue::{BEGINNING_MS, MS, Micros};
 use crate::events::{Envelope, NodeInput, ProcessEvent, Request, StateJob, Subscription};
 use crate::network::Endpoint;
 use bytes::Bytes;
-use replcore::{NodeRounds, PromiseCount, Recovered, Replica, RequestHandle, SnapshotQueue, TransactionMessage};
+use replcore::{
+    GrantQuestions, NodeRounds, PromiseCount, Recovered, Replica, RequestHandle, SnapshotQueue, TransactionMessage,
+};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -69,6 +72,7 @@ struct RunningProcess {
     /// P17 (confirmed reads): what this node asks others, and what it answers them.
     rounds: NodeRounds,
     promises: PromiseCount,
+    grant_questions: GrantQuestions,
     /// By partition and watcher.
     watchers: BTreeMap<(PartitionId, usize), Subscription>,
     /// The lifetime of each key that has one.
@@ -146,6 +150,8 @@ impl Node {
         ctx.up[machine] = true;
         ctx.starts[machine] = start;
         ctx.trace.note(now, &[2, machine as u64, start], || format!("{name}: start {start}"));
+        let mut grant_questions = GrantQuestions::default();
+        grant_questions.set_session(true);
         self.process = Some(RunningProcess {
             start,
             recovered,
@@ -167,6 +173,7 @@ impl Node {
             serving: BTreeMap::new(),
             rounds: NodeRounds::default(),
             promises: PromiseCount::at_start(Incarnation(start)),
+            grant_questions,
             watchers: BTreeMap::new(),
             timers: BTreeMap::new(),
             clocks: Clocks::default(),

@@ -2,6 +2,8 @@
 
 use super::durable_records::DecisionRecord;
 use super::evaluation::{self, EvaluatedPart};
+use super::grant_checks::Needs;
+use super::leader_says::{LeaderSays, question_of_transaction};
 use super::lock_table::Conflict;
 use super::table::{Attempt, Decided, LockWaiter, OnCommit, Participant};
 use crate::delays::Delays;
@@ -18,8 +20,8 @@ use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use types::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, transaction_time_factor};
 use types::{
-    AttemptId, Batch, Change, ErrorCode, OperationResult, PartitionId, RecordKey, RecordKind, Remembered, RequestId,
-    Seq, Stamp, TransactionOutcome, TransactionPart, WriteOutcome,
+    AttemptId, Batch, Change, ErrorCode, GrantQuestion, OperationResult, PartitionId, RecordKey, RecordKind,
+    Remembered, RequestId, Seq, Stamp, TransactionOutcome, TransactionPart, WriteOutcome,
 };
 
 /// The encoded result of a step that returns an integer, at most.
@@ -69,6 +71,7 @@ impl Primary {
         state: &dyn State,
         handle: RequestHandle,
         proposal: TransactionProposal,
+        leader: LeaderSays<'_>,
     ) -> Result<(), StateDamaged> {
         let Some((home, part)) = proposal.parts.first() else {
             local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid));
@@ -99,8 +102,20 @@ impl Primary {
             }
             return Ok(());
         }
+        // P86 (exact fences): a transaction over several partitions asks after its votes.
+        let question = question_of_transaction(local, &proposal.parts);
+        if leader.must_ask(&question) && proposal.parts.len() == 1 {
+            let keys = part.keys().into_iter().map(|(key, exclusive)| (key.clone(), exclusive)).collect();
+            let ranges = proposal.ranges.iter().map(|listed| listed.range.clone()).collect();
+            self.join_check(local, handle, LockWaiter::Transact(handle, proposal), Needs { question, keys, ranges });
+            return Ok(());
+        }
         match self.admit_part(local, state, part)? {
             Admission::Admitted { new_fence, fence_seen } => {
+                if let Some(refusal) = leader.refusal(&question) {
+                    self.answer_as_read(handle, refusal, Seq(0));
+                    return Ok(());
+                }
                 // P76 (ranges in transactions): a staged write is not among the keys that the log changes.
                 if let Some(key) = proposal.ranges.iter().find_map(|it| self.transactions.locks.written_in(&it.range)) {
                     self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal));
@@ -110,10 +125,10 @@ impl Primary {
                 let own = own.map(|own| own.with_ranges(&local.data, &proposal.ranges));
                 match own.map(|own| EvaluatedPart { seen: own.seen.max(fence_seen), ..own }) {
                     None => local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid)),
-                    Some(own) if needs_no_votes(&proposal, &own) => {
+                    Some(own) if needs_no_votes(&proposal, &own) && !leader.must_ask(&question) => {
                         self.transact_here(local, handle, &proposal, own, new_fence);
                     }
-                    Some(own) => self.begin_attempt(local, handle, proposal, own, new_fence),
+                    Some(own) => self.begin_attempt(local, handle, proposal, own, new_fence, question),
                 }
             }
             Admission::Refused(code) => local.outbox.reply(handle, Answer::Error(code)),
@@ -169,6 +184,7 @@ impl Primary {
         proposal: TransactionProposal,
         mut own: EvaluatedPart,
         new_fence: Option<Change>,
+        question: GrantQuestion,
     ) {
         let may_write = proposal.parts.iter().any(|(_, part)| part.keys().into_values().any(|exclusive| exclusive));
         if may_write && !self.can_remember(local, proposal.forget_before) {
@@ -203,6 +219,7 @@ impl Primary {
             logs_outcome,
             keys,
             fence,
+            question,
             votes: 0,
             participants,
             timer,
@@ -245,11 +262,16 @@ impl Primary {
         let Some(attempt) = self.transactions.attempts.get_mut(&id.counter).filter(|_| is_own) else {
             return self.on_ask(local, id, from, prepared);
         };
+        if attempt.has_all_votes() {
+            return; // a repeated vote, while the attempt waits for its check
+        }
         if let Some(participant) = attempt.participants.get_mut(&from) {
             attempt.votes += usize::from(participant.yes.replace((prepared, result)).is_none());
         }
-        if attempt.votes == attempt.participants.len() {
-            self.decide(local, id.counter);
+        match attempt.has_all_votes() {
+            true if attempt.question.is_empty() => self.decide(local, id.counter, LeaderSays::NotAsked),
+            true => self.check_attempt(local, id.counter),
+            false => {}
         }
     }
 
@@ -264,7 +286,7 @@ impl Primary {
     }
 
     /// Ends an undecided attempt: it will never be committed.
-    fn give_up_attempt(&mut self, local: &mut LocalReplica, counter: u64, answer: &Answer) {
+    pub(super) fn give_up_attempt(&mut self, local: &mut LocalReplica, counter: u64, answer: &Answer) {
         let Some(attempt) = self.end_attempt(local, counter) else { return };
         for handle in &attempt.handles {
             local.outbox.reply(*handle, answer.clone());
@@ -293,7 +315,7 @@ impl Primary {
     // ------------------------------------------------------------------------------------------ the decision
 
     /// P26 (the decision): every participant has voted yes.
-    fn decide(&mut self, local: &mut LocalReplica, counter: u64) {
+    pub(super) fn decide(&mut self, local: &mut LocalReplica, counter: u64, leader: LeaderSays<'_>) {
         let Some(attempt) = self.end_attempt(local, counter) else { return };
         let own = &attempt.own.result;
         let votes = || attempt.participants.values().filter_map(|participant| participant.yes.as_ref());
@@ -304,6 +326,7 @@ impl Primary {
         let parts = attempt.participants.values().map(|participant| &*participant.part).chain([&attempt.part]);
         let failed = evaluation::cancelling_step(attempt.on_failure, &outcome, parts);
         let needs_no_entry = changes_nothing && !must_log(attempt.logs_outcome, &outcome);
+        let refusal = leader.refusal(&attempt.question);
         // Perhaps there is nothing to decide: then the answer, and the last entry that it depends on.
         let settled = match self.remembered_transaction(local, attempt.request, attempt.digest) {
             // P28 (request IDs): another attempt of the same request was committed in the meantime.
@@ -311,6 +334,7 @@ impl Primary {
             None if attempt.stamp < local.data.requests.refused_before() => {
                 Some((Answer::Error(ErrorCode::StampTooOld), None))
             }
+            None if refusal.is_some() => refusal.map(|refusal| (refusal, Some(Seq(0)))),
             None if outcome.results.iter().map(OperationResult::value_bytes).sum::<usize>()
                 > TRANSACTION_READ_BYTES_MAX =>
             {
@@ -468,7 +492,8 @@ impl Primary {
     pub(super) fn tick_attempts(&mut self, local: &mut LocalReplica, delays: &Delays) {
         let grace = delays.grace_for_a_vote();
         let (mut to_repeat, mut to_give_up) = (Vec::new(), Vec::new());
-        for (counter, attempt) in &mut self.transactions.attempts {
+        // An attempt with all votes waits for its check, which has a limit of its own.
+        for (counter, attempt) in self.transactions.attempts.iter_mut().filter(|(_, it)| !it.has_all_votes()) {
             attempt.ticks += 1;
             if attempt.ticks >= local.settings.stuck_ticks * attempt.time_factor + grace {
                 to_give_up.push(*counter);

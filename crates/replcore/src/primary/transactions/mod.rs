@@ -54,6 +54,8 @@
 //! transaction. Until the transaction is over, the partition uses no newer token, so that no write with an older token
 //! follows one with a newer token.
 //!
+//! P86 (exact fences): before the home decides, it also asks the leading viewleader whether the grant still lasts (`grant_checks.rs`).
+//!
 //! # What is left out
 //!
 //! - Transactions over several partitions that only read. Clients read twice and compare the results
@@ -63,8 +65,10 @@
 mod coordinator;
 mod durable_records;
 mod evaluation;
+mod grant_checks;
 mod hash_edits;
 mod key_state;
+mod leader_says;
 mod lock_table;
 mod participant;
 mod recent_deletes;
@@ -74,8 +78,10 @@ pub(crate) mod settlement;
 mod sums;
 mod table;
 
+pub(super) use grant_checks::Needs;
 pub use key_state::KeyState;
 pub(super) use key_state::{holds, holds_at};
+pub(super) use leader_says::{LeaderSays, question_of_mutation};
 pub(super) use lock_table::{Conflict, LockTable};
 pub use table::{DoubtStage, InDoubt};
 pub(super) use table::{LockWaiter, Transactions};

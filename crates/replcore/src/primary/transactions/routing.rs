@@ -1,6 +1,7 @@
 //! Passes messages, commits, ticks and timeouts on to the coordinator or the participant.
 
 use super::durable_records::{DecisionRecord, PreparedRecord};
+use super::leader_says::LeaderSays;
 use super::table::{Decided, InDoubt, LockWaiter, OnCommit, Prepared};
 use crate::delays::Delays;
 use crate::effect::{Answer, RequestHandle};
@@ -79,22 +80,29 @@ impl Primary {
     /// Continues requests whose key was unlocked, in the order of their arrival.
     pub(crate) fn run_unlocked(&mut self, local: &mut LocalReplica, state: &dyn State) -> Result<(), StateDamaged> {
         while let Some(waiter) = self.transactions.unlocked.pop_front() {
-            let (handle, result) = match waiter {
-                LockWaiter::Mutate(handle, proposal) => (Some(handle), self.on_mutate(local, state, handle, proposal)),
-                LockWaiter::Transact(handle, proposal) => {
-                    (Some(handle), self.on_transact(local, state, handle, proposal))
-                }
-                LockWaiter::Prepare(attempt, age, part) => {
-                    (None, self.on_prepare_attempt(local, state, attempt, age, part))
-                }
-                LockWaiter::Expire(key) => (None, self.delete_when_unlocked(local, state, vec![&key])),
-            };
-            if let (Err(StateDamaged), Some(handle)) = (&result, handle) {
-                local.outbox.reply(handle, Answer::Error(ErrorCode::Damaged));
-            }
-            result?;
+            self.run_waiter(local, state, waiter, LeaderSays::NotAsked)?;
         }
         Ok(())
+    }
+
+    pub(super) fn run_waiter(
+        &mut self,
+        local: &mut LocalReplica,
+        state: &dyn State,
+        waiter: LockWaiter,
+        leader: LeaderSays<'_>,
+    ) -> Result<(), StateDamaged> {
+        let handle = waiter.handle();
+        let result = match waiter {
+            LockWaiter::Mutate(handle, proposal) => self.on_mutate(local, state, handle, proposal, leader),
+            LockWaiter::Transact(handle, proposal) => self.on_transact(local, state, handle, proposal, leader),
+            LockWaiter::Prepare(attempt, age, part) => self.on_prepare_attempt(local, state, attempt, age, part),
+            LockWaiter::Expire(key) => self.delete_when_unlocked(local, state, vec![&key]),
+        };
+        if let (Err(StateDamaged), Some(handle)) = (&result, handle) {
+            local.outbox.reply(handle, Answer::Error(ErrorCode::Damaged));
+        }
+        result
     }
 
     pub(crate) fn tick_transactions(&mut self, local: &mut LocalReplica, delays: &Delays) {
@@ -139,6 +147,7 @@ impl Primary {
             _ => false,
         });
         self.time_out_attempts(local, handles);
+        self.time_out_checks(local, handles);
     }
 
     pub(crate) fn hiding_attempts(&self) -> impl Iterator<Item = AttemptId> {

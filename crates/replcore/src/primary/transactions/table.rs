@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
-use types::{AttemptId, OnFailure, PartitionId, RequestId, Seq, Stamp, TransactionPart};
+use types::{AttemptId, GrantQuestion, OnFailure, PartitionId, RequestId, Seq, Stamp, TransactionPart};
 
 /// An unfinished transaction, as this partition's primary sees it. For operators.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -56,6 +56,8 @@ pub(super) struct Attempt {
     pub(super) logs_outcome: bool,
     pub(super) keys: Vec<LockedKey>,
     pub(super) fence: Option<Bytes>,
+    /// P86 (exact fences): what to ask the leading viewleader after the votes.
+    pub(super) question: GrantQuestion,
     pub(super) participants: BTreeMap<PartitionId, Participant>,
     /// How many of them have voted yes.
     pub(super) votes: usize,
@@ -81,8 +83,37 @@ impl Attempt {
         self.participants.iter().filter(|(_, it)| it.yes.is_none()).map(|(partition, it)| (*partition, it))
     }
 
+    pub(super) fn has_all_votes(&self) -> bool {
+        self.votes == self.participants.len()
+    }
+
     pub(super) fn age(&self) -> Age {
         Age { stamp: self.stamp, request: self.request }
+    }
+}
+
+/// P86 (exact fences): writes that share one question to the leading viewleader.
+#[derive(Clone, Hash, Debug)]
+pub(super) struct Check {
+    /// The holder of the locks on `keys`.
+    pub(super) id: AttemptId,
+    /// Writes within this partition, in the order of their arrival.
+    pub(super) writes: Vec<LockWaiter>,
+    pub(super) keys: Vec<LockedKey>,
+    /// Attempts over several partitions, each with the keys that it has locked here.
+    pub(super) attempts: Vec<(AttemptId, Vec<LockedKey>)>,
+    pub(super) question: GrantQuestion,
+    /// How many writes and attempts have joined, with those that have timed out since.
+    pub(super) members: usize,
+}
+
+impl Check {
+    /// A check waits for no lock, so every attempt may wait for it.
+    const AGE: Age = Age { stamp: Stamp(u64::MAX), request: RequestId { client: u64::MAX, counter: u64::MAX } };
+
+    pub(super) fn new(id: AttemptId) -> Check {
+        let question = GrantQuestion::default();
+        Check { id, writes: Vec::new(), keys: Vec::new(), attempts: Vec::new(), question, members: 0 }
     }
 }
 
@@ -133,6 +164,16 @@ pub(crate) enum LockWaiter {
     Expire(Bytes),
 }
 
+impl LockWaiter {
+    /// The client's request, if it is one.
+    pub(super) fn handle(&self) -> Option<RequestHandle> {
+        match self {
+            LockWaiter::Mutate(handle, _) | LockWaiter::Transact(handle, _) => Some(*handle),
+            LockWaiter::Prepare(..) | LockWaiter::Expire(_) => None,
+        }
+    }
+}
+
 /// What follows when an entry is committed.
 #[derive(Clone, Hash, Debug)]
 pub(super) enum OnCommit {
@@ -162,6 +203,11 @@ pub(crate) struct Transactions {
     pub(super) decided: BTreeMap<AttemptId, Decided>,
     /// As home: decisions whose records can be deleted with the next entry.
     pub(super) finished: Vec<AttemptId>,
+    /// P86 (exact fences): the check that waits for its answer, and the one that gathers writes.
+    pub(super) open_check: Option<Check>,
+    pub(super) next_check: Option<Check>,
+    /// The last entry of the last check.
+    pub(super) checked_through: Seq,
     /// As participant.
     pub(super) prepared: BTreeMap<AttemptId, Prepared>,
     /// The messages that have ended attempts lately, by receiver and attempt, each with its age in ticks.
@@ -186,6 +232,7 @@ impl Hash for Transactions {
         (is_rebuilt, locks, counter, attempts, prepared, decided, finished).hash(hasher);
         (&self.on_commit, &self.waiters, &self.unlocked, &self.recent_deletes).hash(hasher);
         (self.is_resumed, &self.final_messages).hash(hasher);
+        (&self.open_check, &self.next_check, self.checked_through).hash(hasher);
     }
 }
 
@@ -200,9 +247,13 @@ impl Transactions {
         has_attempts || !self.finished.is_empty() || !self.final_messages.is_empty()
     }
 
-    /// The number of requests that wait for locks or votes.
+    /// The number of requests that wait for locks, votes or checks.
     pub(crate) fn waiting(&self) -> usize {
-        self.waiter_count + self.attempts.len()
+        self.waiter_count + self.attempts.len() + self.checks().map(|check| check.members).sum::<usize>()
+    }
+
+    fn checks(&self) -> impl Iterator<Item = &Check> {
+        self.open_check.iter().chain(&self.next_check)
     }
 
     /// Lets a request wait until `key` is unlocked.
@@ -251,6 +302,7 @@ impl Transactions {
     pub(super) fn age(&self, holder: AttemptId) -> Option<Age> {
         match self.prepared.get(&holder) {
             Some(prepared) => prepared.age,
+            None if self.checks().any(|check| check.id == holder) => Some(Check::AGE),
             None => self.attempts.get(&holder.counter).map(Attempt::age),
         }
     }
@@ -276,11 +328,9 @@ impl Transactions {
     /// The term is over. P24 (attempt identity): undecided attempts will never be committed.
     pub(crate) fn refuse_all(self, refusal: &Answer, outbox: &mut Outbox) {
         let handles = self.attempts.into_values().flat_map(|attempt| attempt.handles);
-        let waiters = self.waiters.into_values().flatten().chain(self.unlocked);
-        let waiting = waiters.filter_map(|waiter| match waiter {
-            LockWaiter::Mutate(handle, _) | LockWaiter::Transact(handle, _) => Some(handle),
-            LockWaiter::Prepare(..) | LockWaiter::Expire(_) => None,
-        });
+        let in_checks = self.open_check.into_iter().chain(self.next_check).flat_map(|check| check.writes);
+        let waiters = self.waiters.into_values().flatten().chain(self.unlocked).chain(in_checks);
+        let waiting = waiters.filter_map(|waiter| waiter.handle());
         handles.chain(waiting).for_each(|handle| outbox.reply(handle, refusal.clone()));
     }
 

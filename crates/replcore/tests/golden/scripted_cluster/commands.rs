@@ -4,13 +4,14 @@ use super::display::YEAR_2020_MS;
 use super::{Outcome, ScriptedCluster};
 use bytes::Bytes;
 use goldenscript::Context;
-use replcore::{Delays, Event, Proposal, RequestDigest, TransactionProposal};
+use replcore::{Delays, Event, Proposal, RequestDigest, RoleSummary, TransactionProposal};
 use std::str::FromStr;
 use std::sync::Arc;
 use types::{
-    Condition, Configuration, Edit, EndedGrants, Epoch, Excerpt, Fence, FencingToken, KeyRange, Lifetime, ListedRange,
-    Mutation, MutationKind, NodeId, OnFailure, OnlyIf, PageQuery, PartitionId, RangePurpose, RangeQuery, RecordKind,
-    RequestId, Seq, Stamp, Term, Transaction, TransactionOperation, TransactionPart,
+    AttemptId, BootId, Condition, Configuration, Edit, EndedGrants, Epoch, Excerpt, Fence, FencingToken, GrantAnswer,
+    KeyRange, LeaseId, Lifetime, ListedRange, Mutation, MutationKind, NewLifetime, NodeId, OnFailure, OnlyIf,
+    PageQuery, PartitionId, ProtocolLevel, RangePurpose, RangeQuery, RecordKind, RequestId, Seq, Stamp, Term,
+    Transaction, TransactionOperation, TransactionPart,
 };
 
 /// The commands of a script. Nodes are numbers. A link is `FROM-TO`; a single node stands for all its links.
@@ -66,7 +67,7 @@ pub(crate) enum Command {
     // ------------------------------------------------------------------------------------------ requests
     /// `put 1 a x id=1`: a client puts a=x at node 1. Conditions are `if=absent`, `if=present` or `if=VALUE`. `stamp`,
     /// `forget` (the new limit for remembered requests) and `ttl` are in milliseconds. `fence=lock-7` is a fencing
-    /// token.
+    /// token, and `fence=lock-7-3` has a second one. `lease=4` binds the key to a lease.
     Put {
         node: u64,
         key: String,
@@ -81,6 +82,8 @@ pub(crate) enum Command {
         forget: Option<u64>,
         #[arg(key)]
         ttl: Option<u64>,
+        #[arg(key)]
+        lease: Option<u64>,
         #[arg(key)]
         fence: Option<String>,
     },
@@ -257,6 +260,21 @@ pub(crate) enum Command {
         #[arg(key)]
         held: Option<Numbers>,
     },
+    /// `upgrade 1 4`: these nodes learn that the protocol level is 0.8.
+    Upgrade(Vec<u64>),
+    /// `checked 1 3 tokens=5-6 leases=4`: the leader answers the question of check 3: these have ended. With `silent=true`, it doesn't.
+    Checked {
+        node: u64,
+        check: u64,
+        #[arg(key)]
+        tokens: Option<Numbers>,
+        #[arg(key)]
+        leases: Option<Numbers>,
+        #[arg(key, optional)]
+        silent: bool,
+    },
+    /// `lease_ended 1 4`: the leader asks node 1 to delete the keys of lease 4.
+    LeaseEnded { node: u64, lease: u64 },
     /// The state of this node can no longer be read.
     Damage { node: u64 },
     /// The viewleaders have noted the damage at this epoch.
@@ -364,6 +382,26 @@ impl goldenscript::Runner for ScriptedCluster {
                 let ended = Arc::new(EndedGrants::new(FencingToken(*through), held));
                 self.step(*node, Event::GrantsEnded { ended }, &mut out)?;
             }
+            Command::Upgrade(nodes) => {
+                for node in nodes {
+                    self.replica(*node)?.set_boot(BootId::UNRECORDED, ProtocolLevel::V0_8);
+                }
+            }
+            Command::Checked { node, check, tokens, leases, silent } => {
+                let replica = self.replica(*node)?;
+                let RoleSummary::Serving(term) = replica.role() else { return Err("it does not serve".into()) };
+                let check = AttemptId { home: replica.partition(), term, counter: *check };
+                let answer = GrantAnswer {
+                    ended_tokens: tokens.iter().flat_map(|it| &it.0).copied().map(FencingToken).collect(),
+                    ended_leases: leases.iter().flat_map(|it| &it.0).copied().map(LeaseId).collect(),
+                    newest_token: FencingToken(99),
+                };
+                let answer = (!silent).then(|| Arc::new(answer));
+                self.step(*node, Event::GrantsChecked { check, answer }, &mut out)?;
+            }
+            Command::LeaseEnded { node, lease } => {
+                self.step(*node, Event::DeleteKeysOf { lease: LeaseId(*lease) }, &mut out)?;
+            }
             Command::Damage { node } => self.step(*node, Event::Damaged, &mut out)?,
             Command::DamageNoted { node, epoch } => {
                 self.step(*node, Event::DamageNoted { epoch: Epoch(*epoch) }, &mut out)?;
@@ -378,7 +416,7 @@ impl goldenscript::Runner for ScriptedCluster {
                     self.work(*node, &mut out)?;
                 }
             }
-            Command::Put { node, key, value, id, condition, stamp, forget, ttl, fence: with } => {
+            Command::Put { node, key, value, id, condition, stamp, forget, ttl, lease, fence: with } => {
                 let condition = match condition.as_deref() {
                     None => Condition::None,
                     Some("absent") => Condition::Absent,
@@ -386,9 +424,9 @@ impl goldenscript::Runner for ScriptedCluster {
                     Some(value) => Condition::Value(value.to_owned().into()),
                 };
                 let value = value.clone().into();
-                let kind = match *ttl {
+                let kind = match ttl.map(Lifetime::Milliseconds).or(lease.map(LeaseId).map(Lifetime::Lease)) {
                     None => MutationKind::Put(value),
-                    Some(ttl_ms) => MutationKind::PutExpiring { value, lifetime: Lifetime::Milliseconds(ttl_ms) },
+                    Some(lifetime) => MutationKind::PutExpiring { value, lifetime },
                 };
                 let mutation = Mutation { key: key.clone().into(), kind, condition, fence: fence(with.as_deref())? };
                 self.mutate(*node, proposal(*id, mutation, *stamp, *forget), &mut out)?;
@@ -571,7 +609,7 @@ impl ScriptedCluster {
 }
 
 /// `k/v` is a put, `k@` a read, and `k-` a delete. Edits see earlier ones: `k+5` adds 5, `k+v` appends another text,
-/// `k:20` expires at 20 ms after 2020 began, and `k?` reads what they have done.
+/// `k:20` expires at 20 ms after 2020 began, `k%4` puts a value with lease 4, and `k?` reads what they have done.
 fn operation(text: &str) -> TransactionOperation {
     let key = |key: &str| Bytes::copy_from_slice(key.as_bytes());
     let edit = |name, edit| TransactionOperation::Edit { key: key(name), condition: Condition::None, edit };
@@ -581,6 +619,10 @@ fn operation(text: &str) -> TransactionOperation {
     if let Some((name, time_ms)) = text.split_once(':') {
         let lifetime = Lifetime::until(YEAR_2020_MS + time_ms.parse::<u64>().unwrap_or_default());
         return edit(name, Edit::Expire { lifetime, only: OnlyIf::Always });
+    }
+    if let Some((name, lease)) = text.split_once('%') {
+        let lifetime = NewLifetime::Begins(Lifetime::Lease(LeaseId(lease.parse().unwrap_or_default())));
+        return edit(name, Edit::Set { value: key("leased"), lifetime });
     }
     if let Some(name) = text.strip_suffix('?') {
         return TransactionOperation::Inspect { key: key(name), value: Excerpt::Whole };
@@ -631,8 +673,9 @@ fn by_first_letter(transaction: &Transaction) -> Vec<(PartitionId, TransactionPa
 
 fn fence(text: Option<&str>) -> Result<Option<Fence>, Box<dyn std::error::Error>> {
     let Some(text) = text else { return Ok(None) };
-    let (name, token) = text.split_once('-').ok_or("a fence is NAME-TOKEN")?;
-    Ok(Some(Fence::new(name.to_owned(), FencingToken(token.parse()?))))
+    let (name, tokens) = text.split_once('-').ok_or("a fence is NAME-TOKEN")?;
+    let fences = tokens.parse::<Numbers>()?.0.into_iter().map(|token| Fence::new(name.to_owned(), FencingToken(token)));
+    Ok(fences.reduce(|all, other| all.and(&other)))
 }
 
 fn proposal(id: u64, mutation: Mutation, stamp_ms: Option<u64>, forget_ms: Option<u64>) -> Proposal {

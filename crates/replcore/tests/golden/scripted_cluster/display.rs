@@ -135,6 +135,12 @@ pub(crate) fn effect(effect: &Effect) -> String {
         Effect::ReportStuck { term, holder: Some(holder), .. } => format!("is stuck in {term}, {holder} has the log"),
         Effect::WantView => "asks for the newest view".into(),
         Effect::WantEndedGrants => "asks which grants have ended".into(),
+        Effect::CheckGrants { check, question } => {
+            let leases = question.leases.iter().map(|(lease, partition)| format!("{lease} in {partition}"));
+            let all: Vec<_> = question.tokens.iter().map(ToString::to_string).chain(leases).collect();
+            format!("asks about {} for check {check}", all.join(", "))
+        }
+        Effect::ReportKeysGone { lease } => format!("reports that the keys of {lease} are gone"),
         Effect::ReportActivated { term } => format!("reports that {term} is ready to be activated"),
         Effect::ReportDamaged => "reports that it is damaged".into(),
         Effect::ReadState { to, generation, after, is_urgent, .. } => {
@@ -237,6 +243,7 @@ fn answer(answer: &Answer) -> String {
         Answer::ReusedId => "another request has this ID".into(),
         Answer::Cancelled(step) => step.to_string(),
         Answer::Fenced { newest } => format!("fenced, the newest token is {newest}"),
+        Answer::LeaseEnded(lease) => format!("lease {lease} has ended"),
         Answer::Error(code) => format!("{code:?}"),
     }
 }

@@ -4,11 +4,13 @@ use super::Session;
 use super::stream::SessionEnd;
 use crate::control::ViewleaderEvent;
 use crate::control::first_numbers::FirstNumbers;
+use crate::messaging::reports::grants::GrantInput;
 use replcore::{Event, VersionOffset};
 use std::sync::Arc;
 use types::access::Users;
 use types::{Epoch, FencingToken, LeaseId, NodeId, PartitionId, Term, View};
 use wire::convert::apply_view_update;
+use wire::grant_questions::{answer_from_wire, places_from_wire};
 use wire::v1;
 use wire::v1::leader_message::Message as Down;
 
@@ -65,6 +67,12 @@ impl Session {
             Down::LeasesEnded(ended) => {
                 self.emit(ViewleaderEvent::LeasesEnded(ended.leases.into_iter().map(LeaseId).collect())).await
             }
+            Down::GrantAnswer(answer) => {
+                let (number, answer) = answer_from_wire(answer);
+                self.reports.grants.push(GrantInput::Answer(number, answer));
+                Ok(())
+            }
+            Down::DeleteLeaseKeys(keys) => self.emit(ViewleaderEvent::DeleteLeaseKeys(places_from_wire(&keys))).await,
             Down::GrantsEnded(ended) => {
                 // The flag is cleared first, so that the request of a partition that sets it from now on is not lost.
                 self.fencing_tokens.set_wants_ended_grants(false);

@@ -8,8 +8,10 @@
 //! - [`registration`] opens a session.
 //! - [`heartbeats`] keeps it going, and sends the node's reports.
 //! - [`incoming`] acts on what the viewleader sends.
+//! - [`grant_checks`] asks it whether locks and leases still last.
 //! - [`stream`] sends and receives single messages.
 
+pub(crate) mod grant_checks;
 mod heartbeats;
 mod incoming;
 mod registration;
@@ -27,6 +29,7 @@ use crate::control::storage_report::StorageReport;
 use crate::control::user_table::UserTable;
 use crate::messaging::fencing_tokens::FencingTokens;
 use crate::messaging::reports::Reports;
+use crate::messaging::reports::grants::GrantInput;
 use crate::messaging::session_state::SessionStateWriter;
 use crate::store::disk_space::DiskSpace;
 use daemon::health::Health;
@@ -142,7 +145,10 @@ impl Session {
         node_metrics::show_session(true);
         self.session_state.set_has_session(true);
         self.reports.send_again();
-        self.talk(address, &up, &mut down).await
+        self.reports.grants.push(GrantInput::Session(Some(up.clone())));
+        let ended = self.talk(address, &up, &mut down).await;
+        self.reports.grants.push(GrantInput::Session(None));
+        ended
     }
 
     fn epoch(&self) -> Epoch {

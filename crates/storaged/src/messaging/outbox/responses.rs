@@ -2,7 +2,10 @@
 
 use dispatcher::{Failure, Response};
 use replcore::{Answer, KeyVersion};
-use types::{Epoch, ErrorCode, FencingToken, NodeId, Record, Seq, Stamp, Term, TransactionOutcome, WriteOutcome};
+use types::expiry::lease_has_ended;
+use types::{
+    Epoch, ErrorCode, FencingToken, LeaseId, NodeId, Record, Seq, Stamp, Term, TransactionOutcome, WriteOutcome,
+};
 use wire::convert::{Malformed, error};
 use wire::v1;
 use wire::v1::collected_key::Found as WireKey;
@@ -16,7 +19,10 @@ pub(crate) const REUSED_ID: &str =
 pub fn to_wire(number: u64, Response { node, result }: Response) -> v1::Response {
     let response = v1::Response { number, node: node.0, ..Default::default() };
     match result {
-        Ok(answer) => v1::Response { result: Some(answer_to_wire(answer)), ..response },
+        Ok(answer) => {
+            let ended_lease = if let Answer::LeaseEnded(lease) = answer { lease.0 } else { 0 };
+            v1::Response { result: Some(answer_to_wire(answer)), ended_lease, ..response }
+        }
         Err(Failure { code, message, epoch, primary, stamp }) => v1::Response {
             result: Some(Wire::Error(error(code, message))),
             epoch: epoch.0,
@@ -55,6 +61,7 @@ fn answer_to_wire(answer: Answer) -> Wire {
             version: version.map_or(0, |version| version.0),
         }),
         Answer::Fenced { newest } => Wire::Fenced(v1::WriteFenced { newest: newest.0 }),
+        Answer::LeaseEnded(lease) => Wire::Error(error(ErrorCode::Refused, lease_has_ended(lease))),
         Answer::Cancelled(step) => Wire::Error(error(ErrorCode::Invalid, step.to_string())),
         Answer::ReusedId => Wire::Error(error(ErrorCode::Invalid, REUSED_ID.to_owned())),
         Answer::Error(code) => Wire::Error(error(code, String::new())),
@@ -63,8 +70,9 @@ fn answer_to_wire(answer: Answer) -> Wire {
 
 /// P29 (honest outcomes): a response that can't be understood leaves the outcome unknown.
 pub(crate) fn from_wire(response: v1::Response) -> Response {
-    let v1::Response { node, result, epoch, primary_hint, server_time_ms, .. } = response;
+    let v1::Response { node, result, epoch, primary_hint, server_time_ms, ended_lease, .. } = response;
     let result = match result {
+        Some(Wire::Error(_)) if ended_lease != 0 => Ok(Answer::LeaseEnded(LeaseId(ended_lease))),
         Some(Wire::Error(error)) => Err(Failure {
             code: ErrorCode::from_number(error.code),
             message: error.message,

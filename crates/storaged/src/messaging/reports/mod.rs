@@ -4,6 +4,7 @@
 //! nodes, and no report is lost, however long no viewleader can be reached.
 
 pub(crate) mod doubts;
+pub(crate) mod grants;
 pub(crate) mod incidents;
 pub(crate) mod leases;
 pub(crate) mod request_counts;
@@ -23,6 +24,7 @@ pub(crate) struct Reports {
     pub(crate) serving: serving::Serving,
     pub(crate) incidents: incidents::Incidents,
     pub(crate) leases: leases::Leases,
+    pub(crate) grants: grants::GrantInbox,
     pub(crate) doubts: doubts::Doubts,
     pub(crate) requests: request_counts::RequestCounts,
     pub(crate) round_trips: round_trips::RoundTrips,
@@ -41,6 +43,7 @@ impl Reports {
             serving: serving::Serving::new(hurry.clone()),
             incidents: incidents::Incidents::new(hurry.clone()),
             leases: Default::default(),
+            grants: Default::default(),
             doubts: Default::default(),
             requests: Default::default(),
             round_trips: Default::default(),

@@ -52,7 +52,9 @@ impl Shard {
         let offset = self.context.session_state.version_offset();
         let partitions = self.replicas.iter().map(|hosted| &hosted.replica).filter_map(|replica| {
             let RoleSummary::Serving(term) = replica.role() else { return None };
-            let (partition, in_transaction) = (replica.partition(), !replica.in_doubt().is_empty());
+            // P86 (exact fences): a write may have happened before its entry is appended.
+            let in_transaction = !replica.in_doubt().is_empty() || !replica.hiding_attempts().is_empty();
+            let partition = replica.partition();
             Some(HeldPartition { partition, term, through: offset.serves_through(replica)?, in_transaction })
         });
         let reply = HeldWrites { held_since, partitions: partitions.collect() };

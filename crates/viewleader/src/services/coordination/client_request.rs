@@ -12,6 +12,11 @@ const RENEWED_MAX: usize = 10_000;
 pub(super) enum ClientRequest {
     /// A change that the group has to commit.
     Change(Request),
+    /// End a lease, and wait until its keys are gone. `with_progress` asks for an answer before that wait.
+    Revoke {
+        lease: LeaseId,
+        with_progress: bool,
+    },
     KeepAlive(Vec<LeaseId>),
     /// List one lease or all of them.
     ListLeases(Option<LeaseId>),
@@ -48,7 +53,9 @@ impl TryFrom<v1::CoordinationRequest> for ClientRequest {
                 return Err(Malformed(format!("{count} leases in one request; at most {RENEWED_MAX} are allowed")));
             }
             Wire::Keep(keep) => ClientRequest::KeepAlive(keep.leases.into_iter().map(LeaseId).collect()),
-            Wire::Revoke(revoke) => ClientRequest::Change(Request::Revoke(LeaseId(revoke.lease))),
+            Wire::Revoke(revoke) => {
+                ClientRequest::Revoke { lease: LeaseId(revoke.lease), with_progress: revoke.with_progress }
+            }
             Wire::ListLeases(list) => ClientRequest::ListLeases((list.lease != 0).then_some(LeaseId(list.lease))),
             Wire::Acquire(acquire) if acquire.claim == 0 => {
                 return Err(Malformed("the claim's number is 0; claims are numbered from 1".into()));

@@ -14,14 +14,14 @@ const WAITING_NAMED_MAX: usize = 100;
 pub(super) fn done(done: &Done) -> Reply {
     match *done {
         Done::Granted { lease, ttl_ms } => Reply::Granted(v1::LeaseGranted { lease: lease.0, ttl_ms }),
-        Done::Revoked(was_alive) => Reply::Revoked(v1::LeaseRevoked { was_alive }),
+        Done::Revoked(was_alive) => Reply::Revoked(v1::LeaseRevoked { was_alive, keys_remain: false }),
         Done::Held(token) => Reply::Held(v1::LockHeld { token: token.0 }),
         Done::Queued { ahead } => Reply::Queued(v1::LockQueued { ahead: u32::try_from(ahead).unwrap_or(u32::MAX) }),
         Done::Released(was_held) => Reply::Released(v1::LockReleased { was_held }),
         Done::Abandoned => Reply::Abandoned(v1::ClaimAbandoned {}),
         Done::TokensRetired(newest) => Reply::TokensRetired(v1::TokensRetired { newest: newest.0 }),
         // These are never the result of a single client's request.
-        Done::KeptAlive(_) | Done::Expired(_) => Reply::Kept(v1::LeasesKept::default()),
+        Done::KeptAlive(_) | Done::Expired(_) | Done::Noted => Reply::Kept(v1::LeasesKept::default()),
     }
 }
 

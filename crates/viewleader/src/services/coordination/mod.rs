@@ -27,12 +27,13 @@ use messages::{holder, lease_info, lock_info, refused};
 use request_batcher::RequestBatcher;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use types::limits::LOCK_WAITS_MAX;
-use types::{ErrorCode, FencingToken, LeaseId};
+use types::{ErrorCode, FencingToken, LeaseId, ProtocolLevel};
 use viewcore::coordination::{self, Claim, Done, Refusal};
 use wire::convert::{Malformed, error};
 use wire::v1;
@@ -54,6 +55,8 @@ const OPEN_IN_ALL_MAX: usize = 1 << 17;
 const OPEN_SHARE: usize = 4;
 /// Leases or locks in one message of a list.
 const PAGE_LENGTH: usize = 500;
+/// How long a client that gets no progress waits for the keys of a revoked lease. It may have left without saying so.
+const KEYS_WAIT_MAX: Duration = Duration::from_secs(10);
 
 type Out = mpsc::Sender<Result<v1::CoordinationReply, Status>>;
 
@@ -220,6 +223,7 @@ impl ClientStream {
             }
             ClientRequest::Change(coordination::Request::RetireTokens(through)) => self.retire_tokens(through).await,
             ClientRequest::Change(request) => self.change(request).await,
+            ClientRequest::Revoke { lease, with_progress } => self.revoke(number, lease, with_progress).await,
             ClientRequest::KeepAlive(leases) => self.keep_alive(leases).await.unwrap_or_else(|reply| reply),
             ClientRequest::ListLeases(lease) => self.list_leases(number, lease).await,
             ClientRequest::ListLocks(name) => self.list_locks(number, name).await,
@@ -241,9 +245,8 @@ impl ClientStream {
 
     /// Answers a request for a lease that does not exist or that the principal may not use, without committing the request.
     async fn check_lease(&self, request: &ClientRequest) -> Result<(), Reply> {
-        use coordination::Request::{Abandon, Acquire, Revoke};
+        use coordination::Request::{Abandon, Acquire};
         let (lease, outcome) = match request {
-            ClientRequest::Change(Revoke(lease)) => (*lease, Ok(Done::Revoked(false))),
             ClientRequest::Change(Abandon { lease, .. }) => (*lease, Ok(Done::Abandoned)),
             ClientRequest::Change(Acquire { claim, .. }) => (claim.lease, Err(Refusal::NoLease(claim.lease))),
             _ => return Ok(()),
@@ -263,6 +266,28 @@ impl ClientStream {
             gone.extend(self.requests.keep_alive(own).await.map_err(Reply::Error)?);
         }
         Ok(Reply::Kept(v1::LeasesKept { gone: gone.into_iter().map(|lease| lease.0).collect() }))
+    }
+
+    /// P89 (keys of leases): also a repeated request waits for the keys, and one for a lease that has expired.
+    async fn revoke(&self, number: u64, lease: LeaseId, with_progress: bool) -> Reply {
+        let reply = match self.own_leases(vec![lease]).await {
+            Ok((own, _)) if own.is_empty() => messages::done(&Done::Revoked(false)),
+            Ok(_) => self.change(coordination::Request::Revoke(lease)).await,
+            Err(reply) => reply,
+        };
+        let (table, mut changes) = (self.group.lock_table(), self.group.lock_table().watch_leftovers());
+        let leftover = || table.read().key_places().leftover_of(lease);
+        let (&Reply::Revoked(revoked), Some(partition)) = (&reply, leftover()) else { return reply };
+        let keys_gone = async { while leftover().is_some() && changes.changed().await.is_ok() {} };
+        if with_progress {
+            self.send(number, Reply::Revoked(v1::LeaseRevoked { keys_remain: true, ..revoked })).await;
+            keys_gone.await;
+        } else if tokio::time::timeout(KEYS_WAIT_MAX, keys_gone).await.is_err() {
+            let partition = leftover().unwrap_or(partition);
+            let why = format!("lease {lease} has ended, but {partition} may still have keys of it; see dhtctl status");
+            return Reply::Error(error(ErrorCode::Unknown, why));
+        }
+        reply
     }
 
     async fn change(&self, request: coordination::Request) -> Reply {
@@ -291,7 +316,12 @@ impl ClientStream {
         let (lease, claim_number) = (claim.lease, claim.number);
         // This begins before the claim is queued, so that no change is missed.
         let mut changes = self.group.lock_table().watch(&name);
-        let request = coordination::Request::Acquire { name: name.clone(), claim, wait };
+        let level = self.group.state().borrow().level();
+        // P83 (protocol level).
+        let request = match level >= ProtocolLevel::V0_8 {
+            true => coordination::Request::Acquire { name: name.clone(), claim, wait },
+            false => coordination::Request::AcquireByName { name: name.clone(), claim, wait },
+        };
         match self.requests.submit(request).await {
             Ok(Ok(Done::Queued { ahead })) => self.send(number, messages::done(&Done::Queued { ahead })).await,
             Ok(Ok(done)) => return messages::done(&done),

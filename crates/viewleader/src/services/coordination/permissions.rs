@@ -37,7 +37,7 @@ pub(super) fn permitted(
                 return Ok(ClientRequest::Change(Request::GrantTo { owner, request, ttl_ms }));
             }
         }
-        ClientRequest::Change(Request::Revoke(lease)) | ClientRequest::ListLeases(Some(lease)) => {
+        ClientRequest::Revoke { lease, .. } | ClientRequest::ListLeases(Some(lease)) => {
             use_lease(principal, *lease)?;
         }
         ClientRequest::Change(Request::Acquire { name, claim, .. }) => {
@@ -60,6 +60,10 @@ pub(super) fn permitted(
             | Request::SkipNumbers(_)
             | Request::GrantTo { .. }
             | Request::KeepAlive(_)
+            | Request::Revoke(_)
+            | Request::AcquireByName { .. }
+            | Request::PlaceKeys(_)
+            | Request::KeysGone(_)
             | Request::Expire(_),
         ) => {
             principal.check(&Action::Operate)?;
