@@ -5,13 +5,13 @@
 use crate::coordination::{Coordination, HeldLock, Lease, LockObserver, LockRequest};
 use crate::error::Error;
 use crate::keys::client::Client;
-use crate::keys::outcome::{PutOutcome, Transacted};
+use crate::keys::outcome::PutOutcome;
 use crate::keys::scan::ScanItem;
 use crate::keys::watch::{ViewWatch, WatchTarget};
 use crate::transport::node_streams::PendingResponse;
 use bytes::Bytes;
 use std::time::Duration;
-use types::{Condition, Fence, LeaseId, Transaction};
+use types::{Condition, Fence, LeaseId};
 
 #[deprecated(since = "0.2.0", note = "use `LockRequest`")]
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,11 +47,6 @@ pub type WatchViews = ViewWatch;
 pub type WatchWhat = WatchTarget;
 
 impl Client {
-    #[deprecated(since = "0.8.0", note = "use `transact`")]
-    pub async fn transact_all_or_nothing(&self, transaction: Transaction) -> Result<Transacted, Error> {
-        self.transact(transaction).await
-    }
-
     #[deprecated(since = "0.2.0", note = "use `put_with_ttl`")]
     pub async fn put_expiring(
         &self,

@@ -4,7 +4,6 @@ import signal
 
 import pytest
 import ringleader
-from conftest import until
 
 
 def test_a_lock_has_one_holder_and_its_token_fences_writes(db, key):
@@ -33,7 +32,15 @@ def test_a_lease_renews_itself_and_takes_its_keys_along(db, key):
         db.put(key, "v", lease=lease)
         db.transact(lambda tx: tx.put(key + b"2", "v", lease=lease))
         assert not lease.wait_lost(2.5) and db.get(key) == b"v"
-    until(lambda: db.get_many([key, key + b"2"]) == [None, None])
+    assert db.get_many([key, key + b"2"]) == [None, None]
+
+
+def test_a_put_with_a_revoked_lease_leaves_the_successor_alone(cluster, db, key):
+    with pytest.raises(ringleader.LostError, match="has ended"), db.lease(600) as lease:
+        cluster.dhtctl(f"lease revoke {lease.id}")
+        db.put(key, "successor")
+        db.put(key, "late", lease=lease)
+    assert db.get(key) == b"successor"
 
 
 def test_an_election_publishes_its_leader(db, key):

@@ -238,11 +238,10 @@ impl Client {
         self.put_kind(key.into(), kind, condition, fence).await
     }
 
-    /// Writes a key that is deleted shortly after the lease ends, unless it is written again before. If the lease has already
-    /// ended or never existed, the key is deleted as soon as the storage node learns of that.
+    /// Writes a key that is deleted when the lease ends, unless it is written again before.
     ///
     /// # Errors
-    /// As [`Client::put_fenced`].
+    /// As [`Client::put_fenced`]; [`Error::LeaseGone`] if the lease has ended or never existed.
     pub async fn put_with_lease(
         &self,
         key: impl Into<Bytes>,

@@ -2,7 +2,6 @@
 
 import inspect
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from types import EllipsisType
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
@@ -53,12 +52,13 @@ class Held(Renewed):
         return self
 
     def __exit__(self, failure: type[BaseException] | None, *_: object) -> None:
-        was_held = False
-        # If the cluster doesn't answer, it ends with its TTL.
-        with suppress(Error):
+        was_held, unanswered = False, None
+        try:
             was_held = self.is_held
             finish(self._lease().revoke())
-        self._check_end(was_held=was_held, has_failed=failure is not None)
+        except Error as error:
+            unanswered = error
+        self._check_end(unanswered, was_held=was_held, has_failed=failure is not None)
 
     def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """Waits until it is lost or released. Returns False if it is still held after `timeout`."""
@@ -67,7 +67,7 @@ class Held(Renewed):
 
 
 class Lease(BaseLease, Held):
-    """Keys that are put with it are deleted shortly after it ends."""
+    """Keys that are put with it are gone when its block is left."""
 
 
 class Lock(FencingLock, Held):

@@ -7,7 +7,7 @@ from types import EllipsisType
 from typing import TypeAlias
 
 from . import _native
-from ._errors import Error, InvalidError, LostError
+from ._errors import Error, InvalidError, LostError, UnknownOutcomeError
 from ._settings import BaseClient
 from ._values import Data, Event, Fence, Seconds, as_bytes, as_milliseconds
 
@@ -36,10 +36,13 @@ class Renewed:
             raise RuntimeError(f"{self._what} can only be used in its `with` block")
         return self._held[0]
 
-    def _check_end(self, *, was_held: bool, has_failed: bool) -> None:
+    def _check_end(self, unanswered: Error | None, *, was_held: bool, has_failed: bool) -> None:
         self._held = None
         if not was_held and not has_failed:
             raise LostError(f"{self._what} was lost before the end of its block")
+        # A lock that could not be released ends with its TTL. But the next statement may rely on a lease's keys being gone.
+        if unanswered and not has_failed and isinstance(self, BaseLease):
+            raise UnknownOutcomeError(f"the keys of {self._what} may remain for a while: {unanswered}") from unanswered
 
     @property
     def is_held(self) -> bool:

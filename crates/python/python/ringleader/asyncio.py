@@ -1,7 +1,6 @@
 """The client for asyncio. It has the same names as the blocking one, which documents them."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import suppress
 from types import EllipsisType
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
@@ -54,12 +53,13 @@ class Held(Renewed):
         return self
 
     async def __aexit__(self, failure: type[BaseException] | None, *_: object) -> None:
-        was_held = False
-        # If the cluster doesn't answer, it ends with its TTL.
-        with suppress(Error):
+        was_held, unanswered = False, None
+        try:
             was_held = self.is_held
             await finish(self._lease().revoke())
-        self._check_end(was_held=was_held, has_failed=failure is not None)
+        except Error as error:
+            unanswered = error
+        self._check_end(unanswered, was_held=was_held, has_failed=failure is not None)
 
     async def wait_lost(self, timeout: Seconds | None = None) -> bool:
         seconds = None if timeout is None else as_milliseconds(timeout, "timeout", may_be_zero=True) / 1000
@@ -67,7 +67,7 @@ class Held(Renewed):
 
 
 class Lease(BaseLease, Held):
-    """Keys that are put with it are deleted shortly after it ends."""
+    """Keys that are put with it are gone when its block is left."""
 
 
 class Lock(FencingLock, Held):

@@ -289,7 +289,7 @@ impl Tx {
         self.write(key.into(), |_| Ok(Write::Put(value.into(), Some(ttl.into()))))
     }
 
-    /// Writes a key that is deleted shortly after the lease ends.
+    /// Writes a key that is deleted when the lease ends. If it has ended already, the commit fails with [`Error::LeaseGone`].
     ///
     /// # Errors
     /// As [`Tx::put`].

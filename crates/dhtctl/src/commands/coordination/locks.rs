@@ -31,13 +31,12 @@ impl WaitFlags {
 
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Prints the fencing token. Pass it to setr, delr or txn, and they fail if the lock was granted to another \
-                  client since."
+    after_help = "Prints the fencing token. Pass it to setr, delr or txn, and they fail once this grant has ended."
 )]
 pub(crate) struct LockGetFlags {
     /// The lock's name, up to 255 bytes.
     name: String,
-    /// The name of the holder. If it already holds the lock, the same token is printed again.
+    /// The name of the holder. Without --ttl, a holder that asks again gets the same token. With --ttl, it is only a label.
     client: String,
     /// Release the lock after this time, unless its lease is renewed. Without it, the lock is held until lock_release.
     #[arg(long, value_name = "TIME", value_parser = daemon::settings::duration)]

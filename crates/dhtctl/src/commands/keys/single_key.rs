@@ -17,7 +17,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use types::limits::VALUE_BYTES_MAX;
-use types::{Condition, Fence, LeaseId, Seq};
+use types::{Condition, Fence, LeaseId, ProtocolLevel, Seq};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SetrFlags {
@@ -41,7 +41,7 @@ pub(crate) struct SetrFlags {
     /// Delete the key after this time, unless it is written again.
     #[arg(long, value_name = "TIME", value_parser = daemon::settings::duration)]
     ttl: Option<Duration>,
-    /// Delete the key shortly after this lease ends, unless it is written again.
+    /// Delete the key when this lease ends, unless it is written again.
     #[arg(long, value_name = "LEASE", value_parser = parsers::lease, conflicts_with = "ttl")]
     lease: Option<LeaseId>,
     /// Fail if this grant of a lock has ended. The token comes from lock_get. Inside `dhtctl lock`, the fence is inherited.
@@ -114,9 +114,10 @@ pub(crate) async fn setr(globals: &GlobalFlags, flags: SetrFlags) -> Result<Exit
         (None, None) => client.put_fenced(key.clone(), value, condition, flags.fence).await,
         (Some(ttl), _) => client.put_with_ttl(key.clone(), value, ttl, condition, flags.fence).await,
         (None, Some(lease)) => {
-            // The storage nodes would accept it and delete the key at once.
-            let found = globals.coordination(&flags.cluster)?.lease(lease).await.map_err(to_failure)?;
-            if found.is_none() {
+            // At level 0.7, the storage nodes would accept an ended lease, and delete the key at once.
+            if client.view().level < ProtocolLevel::V0_8
+                && globals.coordination(&flags.cluster)?.lease(lease).await.map_err(to_failure)?.is_none()
+            {
                 return Err(lease::not_found(lease));
             }
             client.put_with_lease(key.clone(), value, lease, condition, flags.fence).await
