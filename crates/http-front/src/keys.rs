@@ -13,7 +13,7 @@ use dispatcher::{Answer, Operation};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use types::limits::KEY_BYTES_MAX;
-use types::{Condition, ErrorCode, LeaseId, Lifetime, Mutation, MutationKind};
+use types::{Condition, ErrorCode, LeaseId, Lifetime, Mutation, MutationKind, ProtocolLevel};
 
 pub(super) async fn write(
     State(gateway): State<Arc<Gateway>>,
@@ -46,6 +46,7 @@ pub(super) async fn write(
         return bad_request("PUT", "Key is too long");
     }
     if let Some(lease) = lease
+        && gateway.status().is_ok_and(|status| status.view.level < ProtocolLevel::V0_8)
         && let Err(error) = check_lease(&gateway, &principal, LeaseId(lease)).await
     {
         return client_failure("PUT", &error);
@@ -72,7 +73,7 @@ pub(super) async fn write(
     }
 }
 
-/// While servers of release 0.7 run, a partition accepts any lease. If that one has ended, the key loses its old value, and then the new one.
+/// At protocol level 0.7, a partition accepts any lease. If that one has ended, the key loses its old value, and then the new one.
 async fn check_lease(gateway: &Gateway, principal: &Principal, lease: LeaseId) -> Result<(), Error> {
     const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
     let leaders = gateway.dispatcher.cluster.leaders(principal.sender()).await?;

@@ -47,6 +47,10 @@ pub(crate) fn result_of(step: &TransactionOperation, answer: Answer) -> Result<O
 }
 
 pub(crate) fn unexpected(answer: &Answer) -> Reply {
+    // A script has moved a key whose lease has ended meanwhile. The next run won't find that key.
+    if let Answer::LeaseEnded(lease) = answer {
+        return Reply::error(format!("UNAVAILABLE nothing was done, try again: lease {lease} of a key has ended"));
+    }
     // The answer itself may contain values.
     tracing::error!(kind = ?std::mem::discriminant(answer), "an answer does not fit its command");
     Reply::error("UNKNOWN a node gave an answer of another kind; this is a bug")
