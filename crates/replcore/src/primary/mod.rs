@@ -177,10 +177,10 @@ impl Primary {
                 event.request().into_iter().for_each(|handle| local.outbox.reply(handle, refusal.clone()));
             }
             Event::Mutate { handle, proposal } => {
-                self.on_mutate(local, state, handle, proposal, LeaderSays::NotAsked)?
+                self.on_mutate(local, state, handle, proposal, LeaderSays::NotAsked)?;
             }
             Event::Transact { handle, proposal } => {
-                self.on_transact(local, state, handle, *proposal, LeaderSays::NotAsked)?
+                self.on_transact(local, state, handle, *proposal, LeaderSays::NotAsked)?;
             }
             Event::FromPartition { message } => self.on_transaction_message(local, state, message)?,
             Event::NewPrimaries { partitions } => self.repeat_transactions(local, |it| partitions.contains(&it)),

@@ -41,10 +41,10 @@ impl Shard {
                     self.context.fencing_tokens.set_wants_ended_grants(true);
                 }
                 Effect::CheckGrants { check, question } => {
-                    self.context.reports.grants.push(GrantInput::Check(check, question))
+                    self.context.reports.grants.push(GrantInput::Check(check, question));
                 }
                 Effect::ReportKeysGone { lease } => {
-                    self.context.reports.grants.push(GrantInput::KeysGone(lease, partition))
+                    self.context.reports.grants.push(GrantInput::KeysGone(lease, partition));
                 }
                 Effect::Serving { term } => self.on_serving(slot, partition, term),
                 Effect::DeleteData { generation } => self.context.applier.delete(Keyspace { partition, generation }),

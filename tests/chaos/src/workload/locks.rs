@@ -121,7 +121,7 @@ impl LocksWorkload {
         };
         self.record(worker, &lock, &claimed, Action::Acquire(token), claimed.outcome.checked(), None);
         let lease = match claimed.outcome {
-            RequestOutcome::Done(guard) => self.write_and_release(worker, &guard, lease).await,
+            RequestOutcome::Done(guard) => Box::pin(self.write_and_release(worker, &guard, lease)).await,
             RequestOutcome::NotDone | RequestOutcome::Unknown => Some(lease),
         };
         if let Some(lease) = lease {

@@ -307,7 +307,7 @@ impl Node {
                 self.asks.notify_one();
             }
             Effect::ReportKeysGone { lease } => {
-                inner.reports.push(Report::LeaseKeysGone(places_to_wire([(lease, of)])))
+                inner.reports.push(Report::LeaseKeysGone(places_to_wire([(lease, of)])));
             }
             // The rest is about snapshots, damage and lifetimes, or comes with the session anyway.
             _ => {}

@@ -37,7 +37,7 @@ pub(crate) async fn run(reports: Arc<Reports>, shards: Shards) {
                     session = up;
                 }
                 GrantInput::Answer(number, Some(answer)) => {
-                    answered.push((questions.on_answer(number, now_ms), answer))
+                    answered.push((questions.on_answer(number, now_ms), answer));
                 }
                 GrantInput::Answer(number, None) => failed.extend(questions.on_failure(number)),
             }
