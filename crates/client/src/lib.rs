@@ -41,6 +41,7 @@ mod error;
 pub mod json;
 mod keys;
 mod transport;
+mod under_locks;
 
 pub use admin::audit::Denial;
 pub use admin::examination::{Examination, Examined};

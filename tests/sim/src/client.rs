@@ -3,7 +3,7 @@
 
 use crate::checker::{Action, Operation, Response};
 use crate::context::Context;
-use crate::event_queue::{BEGINNING_MS, MS, Micros};
+use crate::event_queue::{BEGINNING_MS, GRANT, MS, Micros};
 use crate::events::{ClientTimer, Request, RequestBody, WorldEvent};
 use crate::network::Endpoint;
 use crate::receipts::Receipts;
@@ -20,8 +20,6 @@ use types::{
 
 /// How long an operation is retried.
 const OPERATION: Micros = 1_500 * MS;
-/// How often the lock gets a new fencing token.
-pub(crate) const GRANT: Micros = 50 * MS;
 
 #[derive(Debug)]
 pub(crate) struct Client {

@@ -8,6 +8,8 @@ pub(crate) type Micros = u64;
 /// One millisecond.
 pub(crate) const MS: Micros = 1_000;
 pub(crate) const SECOND: Micros = 1_000 * MS;
+/// How often the clients' lock gets a new fencing token.
+pub(crate) const GRANT: Micros = 50 * MS;
 /// What clocks show at the start. Large enough that a clock that is slow never becomes negative.
 pub(crate) const BEGINNING_MS: u64 = 1_000_000;
 /// The same for the times at which values expire, which can't be so early.

@@ -21,6 +21,7 @@ const LAYERS: &[(&str, &[Layer])] = &[
         Layer { entry: "transport/", may_import: &["error.rs"], never: &[] },
         Layer { entry: "keys/", may_import: &["error.rs", "transport/"], never: &[] },
         Layer { entry: "coordination/", may_import: &["error.rs", "transport/"], never: &[] },
+        Layer { entry: "under_locks.rs", may_import: &["keys/", "coordination/"], never: &[] },
         Layer { entry: "admin/", may_import: &["error.rs", "transport/", "keys/"], never: &[] },
         Layer { entry: "json/", may_import: &["error.rs", "keys/"], never: &["v1", "tonic"] },
         Layer { entry: "deprecated.rs", may_import: &["error.rs", "transport/", "keys/", "coordination/"], never: &[] },

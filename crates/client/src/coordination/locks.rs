@@ -4,7 +4,6 @@ use super::claims::Claim;
 use super::leases::Lease;
 use super::requests::{Call, Coordination, mismatch};
 use crate::error::Error;
-use crate::keys::client::Client;
 use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -46,13 +45,6 @@ pub struct HeldLock {
 }
 
 impl HeldLock {
-    /// A client whose writes take effect only while this grant lasts; see [`Client::with_fence`]. `client` must be of the lock's
-    /// cluster. If it is that of another lock, both locks count.
-    #[must_use]
-    pub fn fenced(&self, client: &Client) -> Client {
-        client.with_fence(self.fence())
-    }
-
     /// The lock's name and token, for example for another process.
     pub fn fence(&self) -> Fence {
         Fence::new(self.name.clone(), self.token)

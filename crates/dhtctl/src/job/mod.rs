@@ -17,7 +17,6 @@ pub(crate) mod guard;
 mod orders;
 mod processes;
 
-use crate::connection::held_locks::{self, HeldLocks};
 use client::{HeldLock, Lease};
 use daemon::{Exit, Failure};
 use orders::Order;
@@ -32,11 +31,11 @@ use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
 /// Runs `command` while the lock is held, and returns its exit code. `taken` resolves if the lock is taken away. The
-/// command inherits the fences of `locks`.
+/// command gets `fences` as a variable, by its name and value.
 pub(crate) async fn run(
     command: &[OsString],
     (held, lease): (&HeldLock, &Lease),
-    locks: &HeldLocks,
+    fences: (&str, String),
     grace: Duration,
     taken: impl Future<Output = ()>,
 ) -> Result<Exit, Failure> {
@@ -48,7 +47,7 @@ pub(crate) async fn run(
     let (reader, mut orders) = io::pipe().map_err(failed)?;
     let mut until = lease.valid_until();
     Order::SafeUntil(until).send(&mut orders);
-    let mut guard = start_guard(command, held, locks, &reader, (grace, notice(grace, lease.ttl()))).map_err(failed)?;
+    let mut guard = start_guard(command, held, fences, &reader, (grace, notice(grace, lease.ttl()))).map_err(failed)?;
     drop(reader);
     let (mut stop, mut taken) = (pin!(daemon::shutdown::requested(false)), pin!(taken));
     let mut is_stopping = false;
@@ -81,7 +80,7 @@ fn notice(grace: Duration, ttl: Duration) -> Duration {
 fn start_guard(
     command: &[OsString],
     held: &HeldLock,
-    locks: &HeldLocks,
+    fences: (&str, String),
     orders: &PipeReader,
     (grace, notice): (Duration, Duration),
 ) -> io::Result<Child> {
@@ -91,7 +90,7 @@ fn start_guard(
     guard.arg0(guard::COMMAND).arg(guard::COMMAND).arg(format!("/dev/fd/{}", orders.as_raw_fd()));
     guard.args([grace, notice].map(|time| (time.as_millis() as u64).to_string())).arg("--").args(command);
     guard.env("DHT_LOCK_NAME", &held.name).env("DHT_LOCK_TOKEN", held.token.0.to_string());
-    guard.env(held_locks::VARIABLE, locks.text());
+    guard.env(fences.0, fences.1);
     if !processes::share_terminal() {
         // A signal to the holder's process group must not reach the guard.
         guard.process_group(0);

@@ -470,12 +470,11 @@ fn a_request_that_was_overtaken_by_a_newer_one_is_refused() {
     let Ok(Done::Held(second)) = acquire("a", lease, 6) else { panic!("the holder can take the lock again") };
     assert!(second > first);
     // Claims are numbered per lease, so another lease starts with 1 again.
-    let Ok(Done::Held(third)) = acquire("a", other, 1) else { panic!("the holder can take the lock again") };
-    assert!(third > second);
+    assert_eq!(acquire("a", other, 1), Ok(Done::Queued { ahead: 0 }));
     // The same holds for waiting claims.
-    assert_eq!(acquire("b", lease, 9), Ok(Done::Queued { ahead: 0 }));
+    assert_eq!(acquire("b", lease, 9), Ok(Done::Queued { ahead: 1 }));
     assert_eq!(acquire("b", lease, 8), Err(viewcore::coordination::Refusal::Late));
-    assert_eq!(acquire("b", other, 1), Ok(Done::Queued { ahead: 0 }));
+    assert_eq!(acquire("b", lease, 10), Ok(Done::Queued { ahead: 1 }), "it keeps its place");
 }
 
 /// Guards against a huge log entry when all leases expire at once.

@@ -5,8 +5,7 @@
 //! has missed it afterwards.
 
 use super::site::Verdict;
-use crate::client::GRANT;
-use crate::event_queue::Micros;
+use crate::event_queue::{GRANT, Micros};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Batch, Change, Entry, Fence, FencingToken, PartitionId, RecordKind, RequestId};

@@ -1,11 +1,10 @@
 //! Passes events to the replicas and carries out the effects that they return.
 
 use super::{Name, Node};
-use crate::client::GRANT;
 use crate::context::Context;
 use crate::crash_trap::{Moment, Output};
 use crate::disk::{Disk, PartitionData};
-use crate::event_queue::MS;
+use crate::event_queue::{GRANT, MS};
 use crate::events::{
     Envelope, Fault, NodeInput, ProcessEvent, RequestBody, StateJob, ToViewleaders, ViewleaderEvent, WorldEvent,
 };

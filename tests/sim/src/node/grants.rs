@@ -3,9 +3,8 @@
 //! In the simulator, time ends both: the lock gets a new token every [`GRANT`], and a lease's ID is the time when it ends.
 
 use super::Node;
-use crate::client::GRANT;
 use crate::context::Context;
-use crate::event_queue::{MS, Micros};
+use crate::event_queue::{GRANT, MS, Micros};
 use crate::events::{NodeInput, ProcessEvent};
 use replcore::Event;
 use std::sync::Arc;

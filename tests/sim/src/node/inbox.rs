@@ -1,9 +1,8 @@
 //! Handles everything in a node's inbox, then flushes the replicas that were involved.
 
 use super::{Node, RECONNECT_EVERY, grants};
-use crate::client::GRANT;
 use crate::context::Context;
-use crate::event_queue::MS;
+use crate::event_queue::{GRANT, MS};
 use crate::events::{NodeInput, ProcessEvent, Request, RequestBody, WorldEvent};
 use crate::network::Endpoint;
 use replcore::{

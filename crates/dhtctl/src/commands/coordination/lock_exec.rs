@@ -5,7 +5,7 @@
 use crate::commands::coordination::locks::{WaitFlags, acquire, wait_for_lock};
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
-use crate::connection::held_locks::HeldLocks;
+use crate::connection::held_locks::{self, HeldLocks};
 use crate::job::{self, guard::lock_lost};
 use crate::terminal::output::{self, Format, duration};
 use crate::terminal::waiting;
@@ -107,7 +107,8 @@ async fn hold(
             if let Some(cluster) = fenced_cluster {
                 locks.add(cluster, name, held.token);
             }
-            job::run(&command, (&held, &lease), &locks, flags.grace, taken(&coordination, &held)).await
+            let fences = (held_locks::VARIABLE, locks.text());
+            job::run(&command, (&held, &lease), fences, flags.grace, taken(&coordination, &held)).await
         }
         Err(failure) => Err(failure),
     };
