@@ -85,7 +85,8 @@ async fn http_stores_what_was_sent_or_nothing() -> Result<()> {
             200,
             b"[94.52706955539223,12345678901234567890123,19.90]",
         ),
-        (r#"{"value":{"base64":"/wA="}}"#, 200, br#"{"base64":"/wA="}"#),
+        (r#"{"value":{"base64":"/wE="}}"#, 200, b"\xff\x01"),
+        (r#"{"value":"{\"base64\":\"/wA=\"}"}"#, 200, br#"{"base64":"/wA="}"#),
         (r#"{"value":"/wA=","encoding":"base64"}"#, 200, b"\xff\0"),
         (&with_lease, 200, b"l"),
     ] {

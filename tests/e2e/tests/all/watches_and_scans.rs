@@ -483,9 +483,9 @@ async fn end_leases(playground: &Playground) -> Result<()> {
         ensure!(client.get(key.clone()).await?.is_none(), "{key:?} was reported as deleted, but is there");
         gone += 1;
     }
-    // A key that is attached to an expired lease is deleted at once.
-    put("b-late".to_owned(), revoked).await?;
-    while !matches!(next(&mut watch).await?, WatchEvent::Changed { key, value: None, .. } if key == "b-late") {}
+    // P89 (keys of leases): a put with an ended lease is refused, so the key stays with its owner.
+    let late = put("b-moved".to_owned(), revoked).await;
+    ensure!(late.as_ref().is_err_and(|error| error.to_string().contains("has ended")), "{late:?}");
     tokio::time::sleep(kept_for.saturating_sub(since.elapsed())).await;
     for number in 0..20 {
         ensure!(client.get(format!("b-kept-{number}")).await?.is_some(), "a key was deleted before its lease ended");
