@@ -74,7 +74,7 @@ start_host() {
     (
         echo "$BASHPID" > "$cgroups/host$1/cgroup.procs"
         exec ip netns exec "host$1" unshare --mount --pid --uts --ipc --cgroup --fork --kill-child \
-            tests/ansible/host.sh "$work/host$1" "$work/key.pub" > "$work/host$1.log" 2>&1
+            tests/deploy/ansible/host.sh "$work/host$1" "$work/key.pub" > "$work/host$1.log" 2>&1
     ) &
     local unshare=$!
     until machines[$1]=$(pgrep --parent "$unshare") && on "$1" "systemctl is-active --quiet multi-user.target" 2> /dev/null; do

@@ -18,7 +18,7 @@
 //! there twice does no harm. So packs can be merged at any time, and two archivers can't damage each other's work. Facts fit together
 //! only within one *chain*. A new chain begins whenever the cluster may have used a position twice.
 //!
-//! P41 to P47 and P67 to P69 have the promises, and `tests/service-sim` checks them.
+//! P41 to P47 and P67 to P69 have the promises, and `tests/simulators/service-sim` checks them.
 
 mod agreed_time;
 mod archiver;

@@ -4,7 +4,7 @@
 //!   one that a directory belongs to.
 //! - [`CachedEngine`] keeps recently read records in front of either.
 //!
-//! `tests/doubles/src/conformance.rs` tests that an engine keeps the rules below. Start there to add an engine.
+//! `tests/libraries/doubles/src/conformance.rs` tests that an engine keeps the rules below. Start there to add an engine.
 //!
 //! An engine only receives committed entries, so nothing is ever undone. The write-ahead log is the source of truth.
 //! Changes after the last [`checkpoint`](Engine::checkpoint) may be lost in a crash and are replayed from the log.

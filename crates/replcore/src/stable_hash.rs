@@ -1,6 +1,6 @@
 //! Hashes hash tables independently of the order in which they were filled.
 //!
-//! The model checker (`tests/model`) recognizes by its hash a replica that it has seen before. So a replica's hash must
+//! The model checker (`tests/simulators/model`) recognizes by its hash a replica that it has seen before. So a replica's hash must
 //! cover everything that decides its behaviour, and nothing else. Fields that follow from others are left out.
 
 use rustc_hash::FxHashMap;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! archive · restore · etcd-front ──► Store ──► the client library, in production
-//!                                          └─► a simulated cluster, in tests/service-sim
+//!                                          └─► a simulated cluster, in tests/simulators/service-sim
 //! ```
 //!
 //! Those programs take the time of day and their random numbers from here, too. So the simulator runs them as they are, and the same

@@ -18,7 +18,7 @@
 //! - `format.rs` defines the bytes on disk. `replay.rs` reads them at startup and tells a torn write from damage.
 //! - [`SegmentCheck`] looks for damage while the log is open.
 //! - `segment_pool.rs` prepares and recycles segment files in the background.
-//! - [`Files`] is the interface to the disk. `tests/doubles` implements it with a disk that loses, damages and
+//! - [`Files`] is the interface to the disk. `tests/libraries/doubles` implements it with a disk that loses, damages and
 //!   refuses writes. Real files are written past the page cache (`direct_file.rs`).
 //!
 //! # Invariants

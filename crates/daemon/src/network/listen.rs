@@ -110,7 +110,7 @@ mod tests {
     }
 
     /// Guards against connections of vanished clients that stay for hours, and against connections that end during an outage.
-    /// `tests/long.sh outage` tries a real one.
+    /// `tests/run/long.sh outage` tries a real one.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn accepted_connections_outlast_an_outage_but_not_much_more() {

@@ -1,4 +1,4 @@
-//! The state machine by itself. `tests/e2e` compares its answers with those of a real etcd.
+//! The state machine by itself. `tests/processes/e2e` compares its answers with those of a real etcd.
 
 use super::{Audience, Change, Draft, Replay, State, Step, Watchers};
 use crate::api::request_op::Request;

@@ -1,4 +1,4 @@
-//! P35 (scripts). tests/redis compares their replies with those of Redis.
+//! P35 (scripts). tests/foreign/redis compares their replies with those of Redis.
 
 use super::connect_as_ann;
 use crate::support::redis::{Redis, cluster};
