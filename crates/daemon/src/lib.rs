@@ -4,14 +4,12 @@
 //! - `network`: ports, connections, and the services that every server offers
 //! - `process`: settings, the data directory, clocks, its health, and how a process starts and ends
 //! - `observation`: logs, the audit log, traces and metrics
-//! - [`input`]: text, addresses and paths, as people and other programs write them
 //!
 //! Errors are one line that says what failed, where, and what to do next. Servers that other machines can reach encrypt,
 //! unless `--insecure` is set.
 
 mod error;
 pub mod exit;
-pub mod input;
 mod network;
 mod observation;
 pub mod plain_text;
@@ -31,6 +29,7 @@ pub fn avoid_huge_pages() {
 
 pub use error::Error;
 pub use exit::{Exit, Failure};
+pub use input;
 pub use network::drained_body::DrainedBody;
 pub use network::examiner::Examiner;
 pub use network::{admin, browser_guard, connections, listen, read_ahead, relay};

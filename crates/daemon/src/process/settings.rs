@@ -9,7 +9,6 @@
 
 use crate::Error;
 use crate::exit::{Exit, Failure};
-use crate::input;
 use crate::observation::logging::LogFormat;
 use crate::process::environment::{CLIENT_TUNNELS_DEFAULT, Environment, HostIdentity};
 use clap::builder::{PathBufValueParser, TypedValueParser, ValueParser};

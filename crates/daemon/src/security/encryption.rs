@@ -136,7 +136,7 @@ fn unusable(path: &Path, error: &dyn std::error::Error) -> Error {
 fn token(host: &HostIdentity) -> Result<Option<JoinToken>, Error> {
     let (text, path) = match (&host.token_file, std::env::var(TOKEN_VARIABLE)) {
         (Some(path), _) => {
-            let text = crate::input::read_text(path, crate::settings::TOKEN_FILE_BYTES_MAX);
+            let text = input::read_text(path, crate::settings::TOKEN_FILE_BYTES_MAX);
             (text.map_err(|source| Error::Io { action: "read", path: path.clone(), source })?, path.clone())
         }
         (None, Ok(text)) if JoinToken::is_meant_by(&text) => (text, PathBuf::from(TOKEN_VARIABLE)),

@@ -15,7 +15,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("replcore", &["types"]),
     ("wal", &["types"]),
     ("engine", &["types"]),
-    ("daemon", &["types", "wal", "tls", "wire"]),
+    ("input", &[]),
+    ("daemon", &["types", "input", "wal", "tls", "wire"]),
     ("viewleader", &["types", "tls", "wire", "viewcore", "wal", "client", "daemon"]),
     (
         "storaged",
@@ -43,7 +44,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("restore", &["types", "tls", "wire", "client", "store", "daemon", "archive", "etcd-front"]),
     ("client", &["types", "tls", "wire"]),
     ("ringleader", &["types", "tls", "client"]),
-    ("ringleader-python", &["types", "tls", "client"]),
+    ("ringleader-python", &["types", "input", "tls", "client"]),
     (
         "dhtctl",
         &[

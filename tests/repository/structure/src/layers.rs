@@ -28,13 +28,12 @@ const LAYERS: &[(&str, &[Layer])] = &[
     ]),
     ("crates/daemon", &[
         Layer { entry: "plain_text.rs", may_import: &[], never: &[] },
-        Layer { entry: "input/", may_import: &[], never: &["v1", "tokio"] },
         Layer { entry: "exit.rs", may_import: &["plain_text.rs"], never: &[] },
         Layer { entry: "error.rs", may_import: &["exit.rs"], never: &[] },
         Layer { entry: "observation/", may_import: &["error.rs", "plain_text.rs"], never: &["v1"] },
-        Layer { entry: "process/", may_import: &["error.rs", "exit.rs", "plain_text.rs", "input/", "observation/"], never: &["tonic", "axum"] },
+        Layer { entry: "process/", may_import: &["error.rs", "exit.rs", "plain_text.rs", "observation/"], never: &["tonic", "axum"] },
         Layer { entry: "network/", may_import: &["error.rs", "observation/", "process/"], never: &[] },
-        Layer { entry: "security/", may_import: &["error.rs", "exit.rs", "input/", "observation/", "process/", "network/"], never: &[] },
+        Layer { entry: "security/", may_import: &["error.rs", "exit.rs", "observation/", "process/", "network/"], never: &[] },
     ]),
     ("crates/storaged", &[
         Layer { entry: "basics/", may_import: &[], never: &["v1", "tonic"] },
