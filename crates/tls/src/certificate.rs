@@ -5,21 +5,17 @@
 use crate::Error;
 use crate::clock::CLOCKS_DIFFER_MAX;
 use crate::identity::{AUTHORITY, Identity};
-use time::{Date, Month, OffsetDateTime};
+use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
+use der::{Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
 use types::ClusterId;
 
-const BOOLEAN: u8 = 0x01;
-const INTEGER: u8 = 0x02;
-const OCTET_STRING: u8 = 0x04;
-const OBJECT_ID: u8 = 0x06;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-const SEQUENCE: u8 = 0x30;
-const SET: u8 = 0x31;
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
+// Positions in the signed part of a certificate (RFC 5280, section 4.1).
+const VALIDITY: usize = 4;
+const SUBJECT: usize = 5;
+const EXTENSIONS: usize = 7;
+
 /// Within the alternative names.
-const URI: u8 = 0x86;
+const URI: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(6) };
 /// 2.5.4.3
 pub(crate) const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 /// 2.5.4.11
@@ -43,7 +39,9 @@ impl Certificate {
     /// # Errors
     /// [`Error::Certificate`] if it is malformed, or if this program did not create it.
     pub fn read(der: &[u8]) -> Result<Certificate, Error> {
-        let (uri, valid_from_s, expires_s) = fields(der).ok_or(Error::Certificate)?;
+        let fields = signed_fields(der).ok_or(Error::Certificate)?;
+        let (valid_from_s, expires_s) = validity_s(&fields).ok_or(Error::Certificate)?;
+        let uri = holder_uri(&fields).ok_or(Error::Certificate)?;
         let (cluster, path) = Identity::split_uri(uri).ok_or(Error::Certificate)?;
         let identity = match path {
             AUTHORITY => None,
@@ -73,99 +71,48 @@ pub fn fingerprint(der: &[u8]) -> [u8; 32] {
     hash
 }
 
-/// Values in the Distinguished Encoding Rules: a tag, a length and the content.
-struct Values<'a>(&'a [u8]);
-
-impl<'a> Values<'a> {
-    fn next(&mut self) -> Option<(u8, &'a [u8])> {
-        let (&tag, rest) = self.0.split_first()?;
-        let (&first, rest) = rest.split_first()?;
-        let (length, rest) = match first {
-            0..=0x7f => (usize::from(first), rest),
-            0x81..=0x83 => {
-                let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-                (digits.iter().fold(0, |length, digit| length << 8 | usize::from(*digit)), rest)
-            }
-            _ => return None,
-        };
-        let (content, rest) = rest.split_at_checked(length)?;
-        self.0 = rest;
-        Some((tag, content))
-    }
-
-    fn expect(&mut self, tag: u8) -> Option<&'a [u8]> {
-        self.next().filter(|(found, _)| *found == tag).map(|(_, content)| content)
-    }
+fn items(sequence: AnyRef<'_>) -> Option<Vec<AnyRef<'_>>> {
+    sequence.decode_as().ok()
 }
 
-/// The URI of the holder, and the time in which the certificate is valid.
-fn fields(der: &[u8]) -> Option<(&str, u64, u64)> {
-    let mut certificate = Values(Values(der).expect(SEQUENCE)?);
-    let mut content = Values(certificate.expect(SEQUENCE)?);
-    // Serial number, algorithm and issuer come first.
-    for tag in [VERSION, INTEGER, SEQUENCE, SEQUENCE] {
-        content.expect(tag)?;
-    }
-    let mut validity = Values(content.expect(SEQUENCE)?);
-    let (from, until) = (seconds(validity.next()?)?, seconds(validity.next()?)?);
-    // The subject and its key.
-    for tag in [SEQUENCE, SEQUENCE] {
-        content.expect(tag)?;
-    }
-    let mut extensions = Values(Values(content.expect(EXTENSIONS)?).expect(SEQUENCE)?);
-    loop {
-        let mut extension = Values(extensions.expect(SEQUENCE)?);
-        let is_names = extension.expect(OBJECT_ID)? == SUBJECT_ALTERNATIVE_NAME;
-        let names = match extension.next()? {
-            (BOOLEAN, _) => extension.expect(OCTET_STRING)?,
-            (_, names) => names,
-        };
-        if is_names {
-            let mut names = Values(Values(names).expect(SEQUENCE)?);
-            loop {
-                if let (URI, uri) = names.next()? {
-                    return Some((std::str::from_utf8(uri).ok()?, from, until));
-                }
-            }
-        }
-    }
+fn signed_fields(certificate: &[u8]) -> Option<Vec<AnyRef<'_>>> {
+    items(*items(AnyRef::from_der(certificate).ok()?)?.first()?)
+}
+
+/// The value of the first extension or attribute with this ID. Each of them begins with its ID, and ends with its value.
+fn value_of<'a>(id: &[u8], entries: impl IntoIterator<Item = AnyRef<'a>>) -> Option<&'a [u8]> {
+    let has_id = |entry: &Vec<AnyRef<'_>>| entry.first().is_some_and(|first| first.value() == id);
+    Some(entries.into_iter().filter_map(items).find(has_id)?.last()?.value())
+}
+
+/// From when and until when the certificate is valid.
+fn validity_s(fields: &[AnyRef<'_>]) -> Option<(u64, u64)> {
+    let [from, until] = items(*fields.get(VALIDITY)?)?[..] else { return None };
+    Some((seconds(from)?, seconds(until)?))
+}
+
+/// Times from 2050 on have another form.
+fn seconds(time: AnyRef<'_>) -> Option<u64> {
+    let since_1970 = match time.tag() {
+        Tag::UtcTime => time.decode_as::<UtcTime>().ok()?.to_unix_duration(),
+        _ => time.decode_as::<GeneralizedTime>().ok()?.to_unix_duration(),
+    };
+    Some(since_1970.as_secs())
+}
+
+/// The first URI among the alternative names.
+fn holder_uri<'a>(fields: &[AnyRef<'a>]) -> Option<&'a str> {
+    let extensions = Vec::<AnyRef<'_>>::from_der(fields.get(EXTENSIONS)?.value()).ok()?;
+    let names = Vec::<AnyRef<'_>>::from_der(value_of(SUBJECT_ALTERNATIVE_NAME, extensions)?).ok()?;
+    str::from_utf8(names.iter().find(|name| name.tag() == URI)?.value()).ok()
 }
 
 /// One part of any certificate's subject.
 pub(crate) fn subject<'a>(der: &'a [u8], part: &[u8]) -> Option<&'a str> {
-    let mut content = Values(Values(Values(der).expect(SEQUENCE)?).expect(SEQUENCE)?);
-    // Serial number, algorithm, issuer and validity come first.
-    for tag in [VERSION, INTEGER, SEQUENCE, SEQUENCE, SEQUENCE] {
-        content.expect(tag)?;
-    }
-    let mut subject = Values(content.expect(SEQUENCE)?);
-    loop {
-        let mut attribute = Values(Values(subject.expect(SET)?).expect(SEQUENCE)?);
-        if attribute.expect(OBJECT_ID)? == part {
-            return std::str::from_utf8(attribute.next()?.1).ok();
-        }
-    }
-}
-
-/// `991231235959Z`, or with a year of four digits.
-fn seconds((tag, text): (u8, &[u8])) -> Option<u64> {
-    let text = std::str::from_utf8(text).ok()?.strip_suffix('Z')?;
-    let (year, rest) = match tag {
-        UTC_TIME => {
-            let (year, rest) = text.split_at_checked(2)?;
-            let year: i32 = year.parse().ok()?;
-            (if year < 50 { 2000 + year } else { 1900 + year }, rest)
-        }
-        GENERALIZED_TIME => {
-            let (year, rest) = text.split_at_checked(4)?;
-            (year.parse().ok()?, rest)
-        }
-        _ => return None,
-    };
-    let part = |index: usize| rest.get(2 * index..2 * index + 2)?.parse::<u8>().ok();
-    let date = Date::from_calendar_date(year, Month::try_from(part(0)?).ok()?, part(1)?).ok()?;
-    let moment: OffsetDateTime = date.with_hms(part(2)?, part(3)?, part(4)?).ok()?.assume_utc();
-    u64::try_from(moment.unix_timestamp()).ok()
+    // A subject is a sequence of sets of attributes. Almost always, a set has only one.
+    let sets = items(*signed_fields(der)?.get(SUBJECT)?)?;
+    let attributes = sets.into_iter().filter_map(|set| SliceReader::new(set.value()).ok()?.decode().ok());
+    str::from_utf8(value_of(part, attributes)?).ok()
 }
 
 #[cfg(test)]
@@ -208,13 +155,16 @@ mod tests {
             assert!(check(damaged).is_err(), "damaged at {at}");
             assert!(Certificate::read(&der[..at]).is_err(), "cut at {at}");
         }
+        assert!(Certificate::read(b"\x30\x0a\x30\x88\xff\xff\xff\xff\xff\xff\xff\xf6").is_err(), "a length near 2^64");
     }
 
     #[test]
     fn times_of_both_forms_are_read() {
-        assert_eq!(seconds((UTC_TIME, b"700101000001Z")), Some(1));
-        assert_eq!(seconds((GENERALIZED_TIME, b"20500101000000Z")), Some(2_524_608_000));
-        assert_eq!(seconds((UTC_TIME, b"701301000001Z")), None);
-        assert_eq!(seconds((UTC_TIME, b"7001010000Z")), None);
+        let seconds = |der: &[u8]| seconds(AnyRef::from_der(der).unwrap());
+        assert_eq!(seconds(b"\x18\x1399991231235959-0100"), None);
+        assert_eq!(seconds(b"\x17\x0d700101000001Z"), Some(1));
+        assert_eq!(seconds(b"\x18\x0f20500101000000Z"), Some(2_524_608_000));
+        assert_eq!(seconds(b"\x17\x0d701301000001Z"), None);
+        assert_eq!(seconds(b"\x17\x0b7001010000Z"), None);
     }
 }

@@ -1,13 +1,10 @@
 //! The text form of keys and certificates, which curl and browsers read, too.
 
 use crate::{Error, PrivateKey};
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
-
-const LINE_LENGTH: usize = 64;
 
 pub(crate) fn certificates<'a>(certificates: impl IntoIterator<Item = &'a Bytes>) -> String {
     certificates.into_iter().map(|certificate| block("CERTIFICATE", certificate)).collect()
@@ -18,15 +15,7 @@ pub(crate) fn private_key(key: &PrivateKey) -> String {
 }
 
 fn block(label: &str, content: &[u8]) -> String {
-    let mut text = format!("-----BEGIN {label}-----\n");
-    let mut rest = &BASE64_STANDARD.encode(content)[..];
-    while !rest.is_empty() {
-        let (line, after) = rest.split_at(rest.len().min(LINE_LENGTH));
-        text.push_str(line);
-        text.push('\n');
-        rest = after;
-    }
-    text + &format!("-----END {label}-----\n")
+    pem::encode_config(&Pem::new(label, content), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
 /// # Errors
