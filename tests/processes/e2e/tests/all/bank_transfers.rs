@@ -65,17 +65,10 @@ impl Bank {
     }
 }
 
-fn xorshift(mut x: u64) -> u64 {
-    x ^= x << 13;
-    x ^= x >> 7;
-    x ^ x << 17
-}
-
 async fn teller(client: Client, bank: Arc<Bank>, number: u64) -> Result<()> {
-    let mut random = (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let mut random = fastrand::Rng::with_seed(number);
     while !bank.stop.load(Ordering::Relaxed) {
-        random = xorshift(random);
-        let (from, to) = ((random >> 8) % ACCOUNTS, (random >> 32) % ACCOUNTS);
+        let (from, to) = (random.u64(..ACCOUNTS), random.u64(..ACCOUNTS));
         if from == to {
             continue;
         }
@@ -89,7 +82,7 @@ async fn teller(client: Client, bank: Arc<Bank>, number: u64) -> Result<()> {
         bank.see(writer);
         let (had, writer) = held(found[1].as_ref())?;
         bank.see(writer);
-        let amount = (random % 50) as i64;
+        let amount = random.i64(0..50);
         if has < amount {
             continue;
         }

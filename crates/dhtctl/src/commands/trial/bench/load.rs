@@ -8,7 +8,6 @@ use client::{Client, Error};
 use daemon::Failure;
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -135,8 +134,8 @@ impl Load {
         let started = Instant::now();
         self.last_success_ns.store(self.since_start_ns(started), Ordering::Relaxed);
         let mut clients_running = JoinSet::new();
-        for number in 0..self.clients {
-            clients_running.spawn(run_client(self.clone(), number, started + duration));
+        for _ in 0..self.clients {
+            clients_running.spawn(run_client(self.clone(), started + duration));
         }
         Running { load: self, started, clients_running, results: Results::new(), failed: None }
     }
@@ -193,19 +192,18 @@ fn partners(client: &Client, keys: &[Bytes], workload: Workload, taken: &Taken) 
     partners
 }
 
-async fn run_client(load: Arc<Load>, number: u32, until: Instant) -> Results {
+async fn run_client(load: Arc<Load>, until: Instant) -> Results {
     let mut results = Results::new();
     // Each run chooses other keys. Otherwise it would find those of the run before it in the caches.
-    let mut random = RandomState::new().hash_one(number) | 1;
+    let mut random = fastrand::Rng::new();
     let mut sent_at = Instant::now();
     let mut last_success = sent_at;
     while sent_at < until {
-        random = xorshift(random);
-        let at = ((random >> 16) % load.keys.len() as u64) as usize;
+        let at = random.usize(..load.keys.len());
         let write = match load.workload {
             Workload::Put | Workload::Txn | Workload::Txn1 | Workload::Txn2 => true,
             Workload::Get | Workload::Read2 => false,
-            Workload::Mixed => random & 1 == 0,
+            Workload::Mixed => random.bool(),
         };
         let outcome = load.request(at, write).await;
         let now = Instant::now();
@@ -230,13 +228,6 @@ async fn run_client(load: Arc<Load>, number: u32, until: Instant) -> Results {
     // The time after the last success counts, too.
     results.longest_gap_of_one = results.longest_gap_of_one.max(sent_at - last_success);
     results
-}
-
-/// Marsaglia's 64-bit xorshift. It never returns 0 for a seed other than 0.
-fn xorshift(mut x: u64) -> u64 {
-    x ^= x << 13;
-    x ^= x >> 7;
-    x ^ x << 17
 }
 
 impl Running {

@@ -78,11 +78,10 @@ impl Load {
         until: Instant,
         latencies_us: &RefCell<Histogram<u64>>,
     ) -> Result<()> {
-        let mut random = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let mut random = fastrand::Rng::with_seed(number);
         let mut sent_at = Instant::now();
         while sent_at < until {
-            random = xorshift(random);
-            let key = &self.keys[(random >> 16) as usize % self.keys.len()];
+            let key = &self.keys[random.usize(..self.keys.len())];
             if self.writes {
                 connection.put(key, &self.value).await?;
             } else if connection.get(key).await? != Some(self.value.len()) {
@@ -107,13 +106,6 @@ pub(crate) fn results(latencies_us: &Histogram<u64>, elapsed: Duration, cpu_us: 
         // The first error ends the measurement.
         "errors": {},
     })
-}
-
-/// Marsaglia's 64-bit xorshift, which `dhtctl bench` uses, too.
-pub(crate) fn xorshift(mut x: u64) -> u64 {
-    x ^= x << 13;
-    x ^= x >> 7;
-    x ^ x << 17
 }
 
 /// Repeats `attempt` until it succeeds, because the servers may have just been started.

@@ -1,7 +1,7 @@
 //! Clients that begin an operation as soon as their last one has ended.
 
 use crate::cpu_time::CpuTime;
-use crate::load::{LATENCY_US_MAX, results, xorshift};
+use crate::load::{LATENCY_US_MAX, results};
 use anyhow::Result;
 use futures::future::try_join_all;
 use hdrhistogram::Histogram;
@@ -25,11 +25,10 @@ impl<K> Clients<'_, K> {
         let latencies_us = RefCell::new(Histogram::new_with_max(LATENCY_US_MAX, 3)?);
         let (cpu_time, started) = (CpuTime::start(self.pids)?, Instant::now());
         let client = async |(store, number): (&K, u64)| {
-            let mut random = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+            let mut random = fastrand::Rng::with_seed(number);
             while started.elapsed() < self.duration {
-                random = xorshift(random);
                 let began = Instant::now();
-                operation(store, (random >> 16) as usize).await?;
+                operation(store, random.u32(..) as usize).await?;
                 latencies_us.borrow_mut().saturating_record(began.elapsed().as_micros() as u64);
             }
             anyhow::Ok(())
