@@ -166,7 +166,7 @@ impl<S: Send + Sync> FromRequest<S> for TextBody {
         let body = Bytes::from_request(request, state).await.map_err(IntoResponse::into_response)?;
         turns::wait(body.len()).await;
         let wrong = |error| bad_request(method.as_str(), &format!("the body is not understood: {error}"));
-        daemon::input::decode_bytes(body).map(TextBody).map_err(wrong)
+        daemon::input::decode_bytes(&body).map(TextBody).map_err(wrong)
     }
 }
 

@@ -1,13 +1,13 @@
-//! Text with or without a byte order mark, in UTF-8 or UTF-16, and with any line ends. No character is ever replaced silently.
+//! Turns bytes into text. A byte order mark names the encoding. Without one, the text is UTF-8, or what the user has named. Nothing is
+//! guessed, and no character is replaced.
 
 use bytes::Bytes;
-use bytesize::ByteSize;
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
+use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 use std::path::Path;
 
 const BUFFER_BYTES: usize = 64 << 10;
-const BOM: &str = "\u{feff}";
 
 /// Opens a file, or standard input for `-`.
 ///
@@ -27,179 +27,140 @@ pub fn peek<R: Read>(mut source: R, count: usize) -> io::Result<(Vec<u8>, impl R
     Ok((head.clone(), Cursor::new(head).chain(source)))
 }
 
-/// The encoding that the first bytes show, and the length of its byte order mark.
-fn recognise(head: &[u8]) -> Option<(&'static Encoding, usize)> {
-    Encoding::for_bom(head).or(match head {
-        [1..=255, 0, ..] => Some((UTF_16LE, 0)),
-        [0, 1..=255, ..] => Some((UTF_16BE, 0)),
-        _ => None,
-    })
-}
-
-/// The text in UTF-8. Unless its first bytes show an encoding, it is taken for `assumed`, or passed on unchecked.
+/// Text in memory as UTF-8. Plain UTF-8 is not copied.
 ///
 /// # Errors
-/// Those of the source, and one for UTF-32.
-pub fn decode<'a>(source: impl Read + 'a, assumed: Option<&'static Encoding>) -> io::Result<Box<dyn BufRead + 'a>> {
-    let (head, source) = peek(source, 4)?;
-    if matches!(head[..], [0xff, 0xfe, 0, 0] | [0, 0, 0xfe, 0xff]) {
-        return Err(invalid("it is UTF-32; save it as UTF-8".to_owned()));
+/// If the bytes are not valid in their encoding.
+pub fn decode_bytes(bytes: &Bytes) -> io::Result<Bytes> {
+    match UTF_8.decode(bytes) {
+        (_, encoding, true) => Err(malformed(encoding)),
+        (Cow::Borrowed(text), ..) => Ok(bytes.slice_ref(text.as_bytes())),
+        (Cow::Owned(text), ..) => Ok(text.into()),
     }
-    let (encoding, bom_bytes) = recognise(&head).unwrap_or((assumed.unwrap_or(UTF_8), 0));
-    let mut source = BufReader::with_capacity(BUFFER_BYTES, source);
-    source.read_exact(&mut [0; 3][..bom_bytes])?;
-    if encoding == UTF_8 {
-        return Ok(Box::new(source));
-    }
-    let decoder = Some(encoding.new_decoder_without_bom_handling());
-    Ok(Box::new(BufReader::new(Transcoder { source, decoder, decoded: Cursor::default() })))
 }
 
-/// As [`decode`], for text in memory. Plain UTF-8 is not copied.
+fn malformed(encoding: &'static Encoding) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, format!("it is not valid {}; save it as UTF-8", encoding.name()))
+}
+
+/// A stream of text as UTF-8. Reading fails at the first bytes that are not valid in the encoding.
 ///
-/// # Errors
-/// If it is invalid UTF-16.
-pub fn decode_bytes(text: Bytes) -> io::Result<Bytes> {
-    if recognise(&text).is_none() {
-        return Ok(text);
-    }
-    let mut decoded = Vec::new();
-    decode(&text[..], None)?.read_to_end(&mut decoded)?;
-    Ok(decoded.into())
-}
-
-struct Transcoder<R> {
-    source: R,
-    /// `None` after the end.
-    decoder: Option<Decoder>,
+/// The readers of other crates don't fit: `encoding_rs_io` replaces such bytes, and `encoding_rs_rw` holds back a short write to a pipe.
+pub struct Text<R> {
+    source: BufReader<R>,
+    decoder: Decoder,
     decoded: Cursor<String>,
+    state: State,
+    /// Lines end with either of these, or with both.
+    line_feeds: usize,
+    carriage_returns: usize,
 }
 
-impl<R: BufRead> Read for Transcoder<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.decoded.fill_buf()?.is_empty()
-            && let Some(decoder) = &mut self.decoder
-        {
-            let (bytes, mut text) = (self.source.fill_buf()?, String::with_capacity(BUFFER_BYTES));
-            let is_last = bytes.is_empty();
-            let (result, read) = decoder.decode_to_string_without_replacement(bytes, &mut text, is_last);
-            if let DecoderResult::Malformed(..) = result {
-                return Err(invalid(format!("it is not valid {}; save it as UTF-8", decoder.encoding().name())));
-            }
-            self.source.consume(read);
-            self.decoded = Cursor::new(text);
-            self.decoder.take_if(|_| is_last);
+/// What follows the text that is decoded already.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    More,
+    End,
+    Malformed,
+}
+
+impl<R: Read> Text<R> {
+    /// A byte order mark overrules the `named` encoding.
+    pub fn new(source: R, named: Option<&'static Encoding>) -> Text<R> {
+        Text {
+            source: BufReader::with_capacity(BUFFER_BYTES, source),
+            decoder: named.unwrap_or(UTF_8).new_decoder(),
+            decoded: Cursor::new(String::with_capacity(BUFFER_BYTES)),
+            state: State::More,
+            line_feeds: 0,
+            carriage_returns: 0,
         }
+    }
+
+    /// The line and the encoding, if the text has turned out not to be valid.
+    pub fn malformed_at(&self) -> Option<(usize, &'static Encoding)> {
+        let line = 1 + self.line_feeds.max(self.carriage_returns);
+        (self.state == State::Malformed).then(|| (line, self.decoder.encoding()))
+    }
+
+    fn decode_more(&mut self) -> io::Result<()> {
+        let bytes = self.source.fill_buf()?;
+        let is_last = bytes.is_empty();
+        self.decoded.set_position(0);
+        self.decoded.get_mut().clear();
+        let (result, read) = self.decoder.decode_to_string_without_replacement(bytes, self.decoded.get_mut(), is_last);
+        self.source.consume(read);
+        self.line_feeds += self.decoded.get_ref().matches('\n').count();
+        self.carriage_returns += self.decoded.get_ref().matches('\r').count();
+        self.state = match result {
+            DecoderResult::Malformed(..) => State::Malformed,
+            DecoderResult::InputEmpty if is_last => State::End,
+            DecoderResult::InputEmpty | DecoderResult::OutputFull => State::More,
+        };
+        Ok(())
+    }
+}
+
+impl<R: Read> BufRead for Text<R> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        while self.decoded.fill_buf()?.is_empty() {
+            match self.state {
+                State::More => self.decode_more()?,
+                State::End => break,
+                State::Malformed => return Err(malformed(self.decoder.encoding())),
+            }
+        }
+        self.decoded.fill_buf()
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.decoded.consume(count);
+    }
+}
+
+impl<R: Read> Read for Text<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.fill_buf()?;
         self.decoded.read(buffer)
     }
-}
-
-/// The lines of a decoded text. They end with LF, CR LF or CR.
-pub struct TextLines<R> {
-    source: R,
-    line_bytes_max: usize,
-    follows_cr: bool,
-}
-
-impl<R: BufRead> TextLines<R> {
-    pub fn new(source: R, line_bytes_max: usize) -> TextLines<R> {
-        TextLines { source, line_bytes_max, follows_cr: false }
-    }
-
-    /// The next line, which may be invalid UTF-8.
-    ///
-    /// # Errors
-    /// As soon as the line is too long.
-    pub fn next_bytes(&mut self) -> io::Result<Option<Vec<u8>>> {
-        if std::mem::take(&mut self.follows_cr) && self.source.fill_buf()?.starts_with(b"\n") {
-            self.source.consume(1);
-        }
-        let mut line = Vec::new();
-        loop {
-            let bytes = self.source.fill_buf()?;
-            if bytes.is_empty() && line.is_empty() {
-                return Ok(None);
-            }
-            let length = bytes.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(bytes.len());
-            if line.len() + length > self.line_bytes_max {
-                return Err(too_long(self.line_bytes_max));
-            }
-            line.extend_from_slice(&bytes[..length]);
-            let end = bytes.get(length).copied();
-            self.source.consume(length + usize::from(end.is_some()));
-            if end.is_some() || length == 0 {
-                self.follows_cr = end == Some(b'\r');
-                // Files that were joined have several byte order marks.
-                return Ok(Some(line.strip_prefix(BOM.as_bytes()).map(<[u8]>::to_vec).unwrap_or(line)));
-            }
-        }
-    }
-}
-
-impl<R: BufRead> Iterator for TextLines<R> {
-    type Item = io::Result<String>;
-
-    fn next(&mut self) -> Option<io::Result<String>> {
-        let not_utf8 = |_| invalid("it is not UTF-8 or UTF-16; save it as UTF-8".to_owned());
-        self.next_bytes().transpose().map(|line| String::from_utf8(line?).map_err(not_utf8))
-    }
-}
-
-/// The whole text of a file, or of standard input for `-`. Each line ends with LF.
-///
-/// # Errors
-/// Also as soon as the text is too long.
-pub fn read_text(path: &Path, bytes_max: usize) -> io::Result<String> {
-    let mut text = String::new();
-    for line in TextLines::new(decode(open(path)?, None)?, bytes_max) {
-        text += &line?;
-        if text.len() > bytes_max {
-            return Err(too_long(bytes_max));
-        }
-        text.push('\n');
-    }
-    Ok(text)
-}
-
-fn too_long(bytes_max: usize) -> io::Error {
-    invalid(format!("it is longer than the limit of {}", ByteSize(bytes_max as u64)))
-}
-
-fn invalid(why: String) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, why)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
+    use encoding_rs::{UTF_16BE, WINDOWS_1252};
 
-    fn lines(source: impl Read) -> io::Result<Vec<String>> {
-        // The smallest buffer splits every character and line end.
-        TextLines::new(BufReader::with_capacity(1, decode(source, None)?), 1000).collect()
-    }
-
-    proptest! {
-        #[test]
-        fn lines_are_the_same_however_they_are_saved(
-            expected in proptest::collection::vec("[a-z][ a-zé世😀]{0,9}", 1..5),
-            end in "\n|\r|\r\n",
-            bom in "\u{feff}?",
-            has_last_end: bool,
-        ) {
-            let text = bom + &expected.join(&end) + if has_last_end { &end } else { "" };
-            let utf16 = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect::<Vec<u8>>();
-            for saved in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-                prop_assert_eq!(&lines(&saved[..]).unwrap(), &expected);
-            }
-        }
+    fn read(bytes: &[u8], named: Option<&'static Encoding>) -> io::Result<String> {
+        io::read_to_string(Text::new(bytes, named))
     }
 
     #[test]
-    fn damaged_and_endless_text_is_refused() {
-        for damaged in [&b"Zo\xeb"[..], b"\xff\xfea\0b", b"\xff\xfea\0\0\xd8b\0", b"\xff\xfe\0\0a\0\0\0"] {
-            assert!(lines(damaged).unwrap_err().to_string().ends_with("save it as UTF-8"), "{damaged:?}");
+    fn the_mark_or_the_user_names_the_encoding() {
+        for marked in [&b"\xef\xbb\xbf\xc3\xab"[..], b"\xff\xfe\xeb\0", b"\xfe\xff\0\xeb"] {
+            assert_eq!(read(marked, None).unwrap(), "ë");
+            assert_eq!(read(marked, Some(WINDOWS_1252)).unwrap(), "ë");
+            assert_eq!(decode_bytes(&marked.into()).unwrap(), "ë");
         }
-        assert!(lines(io::repeat(b'a')).unwrap_err().to_string().contains("limit"));
+        assert_eq!(read(b"\xeb", Some(WINDOWS_1252)).unwrap(), "ë");
+        assert_eq!(read(b"\0\xeb", Some(UTF_16BE)).unwrap(), "ë");
+        assert_eq!(read(b"a\0b\0", None).unwrap(), "a\0b\0");
+        assert_eq!(decode_bytes(&Bytes::new()).unwrap(), "");
+    }
+
+    /// Guards against characters that are lost or damaged where a buffer ends.
+    #[test]
+    fn a_text_may_be_longer_than_the_buffer() {
+        let text = "aë世😀".repeat(BUFFER_BYTES / 2);
+        assert_eq!(read(text.as_bytes(), None).unwrap(), text);
+        assert_eq!(read(&vec![0x80; 2 * BUFFER_BYTES], Some(WINDOWS_1252)).unwrap(), "€".repeat(2 * BUFFER_BYTES));
+    }
+
+    #[test]
+    fn no_character_is_replaced() {
+        for damaged in [&b"Zo\xeb"[..], b"Zo\xeb and more", b"\xff\xfea\0b", b"\xff\xfea\0\0\xd8b\0"] {
+            for error in [read(damaged, None).unwrap_err(), decode_bytes(&damaged.into()).unwrap_err()] {
+                assert!(error.to_string().ends_with("save it as UTF-8"), "{damaged:?}");
+            }
+        }
     }
 }

@@ -15,12 +15,11 @@ use clap::builder::{PathBufValueParser, TypedValueParser, ValueParser};
 use clap::{ArgAction, Command, CommandFactory, Parser};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use types::ProtocolLevel;
 
+pub use input::duration;
+
 const FILE_BYTES_MAX: usize = 1 << 20;
-/// No file with a token is longer.
-pub const TOKEN_FILE_BYTES_MAX: usize = 4096;
 
 /// Flags that all servers have.
 #[derive(Clone, Debug, clap::Args)]
@@ -89,19 +88,6 @@ pub fn parse<P: Parser>(arguments: impl IntoIterator<Item = impl Into<OsString> 
     }
     let matches = command.try_get_matches_from_mut(&arguments).map_err(|error| stop(&error))?;
     P::from_arg_matches(&matches).map_err(|error| stop(&error.format(&mut command)))
-}
-
-/// Parses durations such as `10s` or `500ms`.
-///
-/// # Errors
-/// One line for the user.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let duration = humantime::parse_duration(text).map_err(|error| format!("{error}; write it as 500ms, 10s or 5m"))?;
-    // humantime reads it as months.
-    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
-        return Err("M could mean minutes or months; write it as 30m or 30months".to_owned());
-    }
-    Ok(duration)
 }
 
 /// Parses sizes such as `64MiB` and returns bytes.
@@ -230,27 +216,11 @@ fn values_of(key: &str, value: &toml::Value) -> Result<Vec<String>, String> {
 }
 
 fn nearest<'a>(key: &str, known: impl Iterator<Item = &'a str>) -> String {
-    let best = known.map(|name| (edit_distance(key, name), name)).min();
+    let best = known.map(|name| (strsim::levenshtein(key, name), name)).min();
     match best {
         Some((distance, name)) if distance <= key.len().max(name.len()) / 2 => format!("did you mean `{name}`?"),
         _ => "--help lists the flags; write them with underscores".to_owned(),
     }
-}
-
-/// The Levenshtein distance.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let substituted = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = substituted.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 /// The clap command of `P` with environment variables, for help pages and completions.
@@ -261,6 +231,7 @@ pub fn command_of<P: CommandFactory>() -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[derive(Debug, Parser)]
     #[command(name = "thing", version)]
@@ -280,16 +251,6 @@ mod tests {
         let path = directory.path().join("thing.toml");
         std::fs::write(&path, text).unwrap();
         (directory, path.display().to_string())
-    }
-
-    /// Guards against a session that lives for 30 months instead of minutes.
-    #[test]
-    fn a_capital_m_is_refused() {
-        for text in ["30M", "1h30M", "30 M 5s"] {
-            assert!(duration(text).unwrap_err().contains("30m or 30months"), "{text}");
-        }
-        assert_eq!(duration("30m"), Ok(Duration::from_secs(1800)));
-        assert!(duration("1month").unwrap() > Duration::from_secs(30 * 86_400));
     }
 
     fn parsed(arguments: &[&str]) -> Result<Thing, Failure> {

@@ -13,6 +13,7 @@ use crate::process::data_directory::{DataDirectory, check_format, read_small};
 use crate::process::environment::{Environment, HostIdentity};
 use crate::security::identity_directory::{Holder, IdentityDirectory};
 use bytes::Bytes;
+use input::client_settings::{TOKEN_FILE_BYTES_MAX, TOKEN_VARIABLE};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,8 +23,6 @@ use types::access::Sender;
 use wire::Connector;
 use wire::credentials::{NotEnrolled, enrol, keep_valid};
 
-/// Contains the token itself, for those who don't want to write it into a file.
-const TOKEN_VARIABLE: &str = "DHT_TOKEN";
 /// In the data directory.
 const FILE: &str = "credentials";
 /// The pause after no viewleader has admitted the host.
@@ -136,7 +135,7 @@ fn unusable(path: &Path, error: &dyn std::error::Error) -> Error {
 fn token(host: &HostIdentity) -> Result<Option<JoinToken>, Error> {
     let (text, path) = match (&host.token_file, std::env::var(TOKEN_VARIABLE)) {
         (Some(path), _) => {
-            let text = input::read_text(path, crate::settings::TOKEN_FILE_BYTES_MAX);
+            let text = input::read_text(path, TOKEN_FILE_BYTES_MAX);
             (text.map_err(|source| Error::Io { action: "read", path: path.clone(), source })?, path.clone())
         }
         (None, Ok(text)) if JoinToken::is_meant_by(&text) => (text, PathBuf::from(TOKEN_VARIABLE)),

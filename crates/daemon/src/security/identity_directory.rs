@@ -51,12 +51,7 @@ struct AuthorityFile {
 impl IdentityDirectory {
     /// The directory at `path`, or else the usual one of this user. `None` if the user has no home directory.
     pub fn new(path: Option<PathBuf>) -> Option<IdentityDirectory> {
-        let directory = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        let usual = || {
-            let settings = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")))?;
-            Some(settings.join("ringleader/identity"))
-        };
-        path.or_else(usual).map(|path| IdentityDirectory { path })
+        path.or_else(input::client_settings::usual_identity_directory).map(|path| IdentityDirectory { path })
     }
 
     pub fn path(&self) -> &Path {

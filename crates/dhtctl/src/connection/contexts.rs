@@ -1,7 +1,7 @@
 //! Contexts: clusters that this user works with, each with the token or certificate that identifies the user there.
 //! They are in `~/.config/ringleader/contexts.json`, which only the user can read.
 
-use crate::connection::user_directories::user_directory;
+use daemon::input::client_settings::user_directory;
 use daemon::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -7,22 +7,17 @@ use crate::connection::client_errors::to_failure;
 use crate::connection::contexts::{Context, Contexts};
 use crate::connection::held_locks::HeldLocks;
 use crate::connection::user_credentials::user_credentials;
-use crate::connection::user_directories::user_directory;
 use crate::terminal::output::Format;
 use clap::Args;
 use client::{Client, Connector, Coordination, Leaders, Options, Sender, Token};
 use daemon::identity_directory::{Holder, IdentityDirectory};
+use daemon::input::client_settings::{LEADERS_DEFAULT, TIMEOUT_DEFAULT, are_local, find_token, user_directory};
 use daemon::{Exit, Failure, input};
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 use tls::{Credentials, now_s};
 
-/// Where a playground listens.
-const LEADERS_DEFAULT: &str = "127.0.0.1:39000";
-/// The variable with a token. There is no flag for it, because others can see the flags of a process.
-const TOKEN_VARIABLE: &str = "DHT_TOKEN";
 /// Keeps these flags apart from a command's own in its help.
 pub(crate) const HEADING: &str = "Global options";
 
@@ -55,7 +50,7 @@ pub(crate) struct GlobalFlags {
     #[arg(long, global = true)]
     pub(crate) json: bool,
     /// How long to keep trying before giving up.
-    #[arg(long, value_name = "TIME", global = true, value_parser = daemon::settings::duration, default_value = "10s")]
+    #[arg(long, value_name = "TIME", global = true, value_parser = daemon::settings::duration, default_value = TIMEOUT_DEFAULT)]
     pub(crate) timeout: Duration,
     /// A TOML file that sets `leaders`, `output` and `timeout`. Flags and DHT_… variables override it.
     #[arg(long, value_name = "FILE", env = "DHT_CTL_CONFIG")]
@@ -118,17 +113,8 @@ impl GlobalFlags {
         if let Some(token) = self.token.get() {
             return Ok(token.clone());
         }
-        let token = self.find_token()?;
+        let token = find_token(self.token_file.as_deref(), Token::parse).map_err(Failure::usage)?;
         Ok(self.token.get_or_init(|| token).clone())
-    }
-
-    fn find_token(&self) -> Result<Option<Token>, Failure> {
-        let (text, place) = match (&self.token_file, std::env::var(TOKEN_VARIABLE)) {
-            (Some(path), _) => (read_token(path)?, path.display().to_string()),
-            (None, Ok(text)) if !text.is_empty() => (text, TOKEN_VARIABLE.to_owned()),
-            _ => return Ok(None),
-        };
-        Token::parse(&text).map(Some).map_err(|why| Failure::usage(format!("{place}: {why}")))
     }
 
     pub(crate) fn leaders(&self, flags: &ClusterFlags) -> Result<Leaders, Failure> {
@@ -168,7 +154,7 @@ impl GlobalFlags {
             let pinned = Credentials::pinned(authority);
             return Ok(Connector::new(None, pinned.map_err(|error| Failure::bug(error.to_string()))?));
         }
-        if identity_dir.is_none() && addresses.iter().all(|address| is_local(address)) {
+        if identity_dir.is_none() && are_local(addresses) {
             return Ok(Connector::default());
         }
         // Without a certificate, only clusters without encryption answer.
@@ -222,16 +208,6 @@ impl GlobalFlags {
     pub(crate) fn coordination(&self, flags: &ClusterFlags) -> Result<Coordination, Failure> {
         Coordination::through(self.leaders(flags)?, self.timeout).map_err(to_failure)
     }
-}
-
-fn is_local(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim().trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|host: IpAddr| host.is_loopback())
-}
-
-fn read_token(path: &Path) -> Result<String, Failure> {
-    input::read_text(path, daemon::settings::TOKEN_FILE_BYTES_MAX)
-        .map_err(|error| Failure::usage(format!("cannot read the token in {}: {error}", path.display())))
 }
 
 /// Where commands remember the cluster's addresses, for the time when no viewleader answers.

@@ -7,4 +7,3 @@ pub(crate) mod global_flags;
 pub(crate) mod held_locks;
 pub(crate) mod tokens;
 pub(crate) mod user_credentials;
-pub(crate) mod user_directories;

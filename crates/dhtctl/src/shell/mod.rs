@@ -7,10 +7,10 @@ mod completion;
 mod known_keys;
 
 use crate::connection::global_flags::GlobalFlags;
-use crate::connection::user_directories::user_directory;
 use crate::parsers;
 use crate::terminal::output::note;
 use completion::{Completion, complete};
+use daemon::input::client_settings::user_directory;
 use daemon::{Exit, Failure};
 use known_keys::KnownKeys;
 use rustyline::completion::Completer;

@@ -264,7 +264,7 @@ async fn copy(format: Format, client: Client, flags: CopyFlags) -> Result<Exit, 
         return Err(Failure::new(Exit::Denied, why));
     }
     let password = flags.password_file.map(|path| {
-        let text = input::read_text(&path, daemon::settings::TOKEN_FILE_BYTES_MAX);
+        let text = input::read_text(&path, input::client_settings::TOKEN_FILE_BYTES_MAX);
         let text =
             text.map_err(|error| Failure::usage(format!("cannot read the password in {}: {error}", path.display())))?;
         Ok::<_, Failure>(text.trim_end_matches(['\r', '\n']).to_owned())

@@ -11,7 +11,7 @@ use crate::terminal::progress::Progress;
 use bytes::Bytes;
 use clap::Args;
 use client::{Client, DeleteOutcome, Error, Found};
-use daemon::input::{self, TextLines};
+use daemon::input::{self, Text, TextLines};
 use daemon::{Exit, Failure};
 use restore::key_lines::LINE_BYTES_MAX;
 use serde_json::{Value, json};
@@ -71,9 +71,8 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BatchFlags) -> Result<Exit
 /// Reads lines on a thread of its own, because standard input may block.
 fn read_lines(source: impl Read + Send + 'static) -> mpsc::Receiver<std::io::Result<String>> {
     let (read, lines) = mpsc::channel(READ_AHEAD_MAX);
-    std::thread::spawn(move || match input::decode(source, None) {
-        Ok(text) => TextLines::new(text, LINE_BYTES_MAX).try_for_each(|line| read.blocking_send(line)),
-        Err(error) => read.blocking_send(Err(error)),
+    std::thread::spawn(move || {
+        TextLines::new(Text::new(source, None), LINE_BYTES_MAX).try_for_each(|line| read.blocking_send(line))
     });
     lines
 }

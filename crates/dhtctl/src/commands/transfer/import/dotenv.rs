@@ -3,11 +3,12 @@
 //! The format has many dialects. This reads the values that Docker Compose and python-dotenv agree on, and refuses the others. It
 //! expands no variables, because the environment of the import is not that of the program.
 
-use super::sink::{Found, NOT_UTF8, Sink};
+use super::sink::{Found, Sink};
 use super::table::{self, DELIMITERS};
 use bytes::Bytes;
+use daemon::input::TextLines;
 use restore::key_lines::{KeyLine, LINE_BYTES_MAX};
-use std::io::{BufRead, Read};
+use std::io::BufRead;
 use std::path::Path;
 
 const NO_ASSIGNMENT: &str = "it is not NAME=value; correct it, or put a # before it";
@@ -52,18 +53,15 @@ pub(super) fn likeness(head: &[u8]) -> Likeness {
 
 pub(super) fn read(text: impl BufRead, sink: &Sink) -> Result<(), String> {
     sink.send(Found::Format("dotenv"));
-    let mut lines = Lines { text, number: 0 };
+    let mut lines = Lines { lines: TextLines::new(text, LINE_BYTES_MAX), number: 0 };
     while let Some(line) = lines.next()? {
         let number = lines.number;
-        // Files that were joined have several byte order marks.
-        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
-        if is_blank(line) {
+        if is_blank(line.as_bytes()) {
             continue;
         }
-        let entry = match std::str::from_utf8(line).map(assignment) {
-            Ok(Some((name, rest))) => value(rest, &mut lines)?.map(|value| (name, value)),
-            Ok(None) => Err(NO_ASSIGNMENT),
-            Err(_) => Err(NOT_UTF8),
+        let entry = match assignment(&line) {
+            Some((name, rest)) => value(rest, &mut lines)?.map(|value| (name, value)),
+            None => Err(NO_ASSIGNMENT),
         };
         let key_line = entry
             .map_err(str::to_owned)
@@ -102,9 +100,8 @@ fn value(rest: &str, lines: &mut Lines<impl BufRead>) -> Result<Result<String, &
             return Ok(if is_closed { quoted(&(written + last), quote) } else { Err(NOT_CLOSED) });
         }
         written.extend([line.as_str(), "\n"]);
-        match lines.next()?.filter(|_| written.len() <= LINE_BYTES_MAX).map(String::from_utf8) {
-            Some(Ok(next)) => line = next,
-            Some(Err(_)) => return Ok(Err(NOT_UTF8)),
+        match lines.next()?.filter(|_| written.len() <= LINE_BYTES_MAX) {
+            Some(next) => line = next,
             None => return Ok(Err(NOT_CLOSED)),
         }
     }
@@ -183,28 +180,16 @@ fn check_dollars(text: &str, quote: Option<char>) -> Result<(), &'static str> {
     }
 }
 
-/// The lines of a text, which may end with LF, CRLF or CR.
+/// Counts the lines, because a value may take several.
 struct Lines<R> {
-    text: R,
+    lines: TextLines<R>,
     /// Of the last line that was read.
     number: u64,
 }
 
 impl<R: BufRead> Lines<R> {
-    fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
+    fn next(&mut self) -> Result<Option<String>, String> {
         self.number += 1;
-        let (mut line, number) = (Vec::new(), self.number);
-        let unreadable = |error| format!("line {number}: can't read the input: {error}");
-        while let Some(byte) = (&mut self.text).bytes().next().transpose().map_err(unreadable)? {
-            if byte == b'\r' && self.text.fill_buf().map_err(unreadable)?.starts_with(b"\n") {
-                continue;
-            } else if byte == b'\r' || byte == b'\n' {
-                return Ok(Some(line));
-            } else if line.len() == LINE_BYTES_MAX {
-                return Err(format!("line {number} is longer than the limit of {} MiB", LINE_BYTES_MAX >> 20));
-            }
-            line.push(byte);
-        }
-        Ok(Some(line).filter(|line| !line.is_empty()))
+        self.lines.next().transpose().map_err(|error| format!("line {}: {error}", self.number))
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the [entries](entry) in lines, arrays and answers of etcd. Only one entry is in memory at a time.
 
 use super::entry::{self, Fields, Store};
-use super::sink::{Found, NOT_UTF8, Sink};
+use super::sink::{Found, Sink};
 use client::json::{encoded_bytes, to_bytes};
 use daemon::input::TextLines;
 use restore::key_lines::{KeyLine, LINE_BYTES_MAX};
@@ -13,23 +13,20 @@ use std::io::{self, BufRead, BufReader, Read};
 
 pub(super) fn read_lines(text: impl BufRead, sink: &Sink) -> Result<(), String> {
     sink.send(Found::Format("JSON lines"));
-    let mut lines = TextLines::new(text, LINE_BYTES_MAX);
     let mut is_first = true;
-    for number in 1.. {
-        let Some(line) = lines.next_bytes().map_err(|error| format!("line {number}: {error}"))? else { break };
+    for (number, line) in (1..).zip(TextLines::new(text, LINE_BYTES_MAX)) {
+        let line = line.map_err(|error| format!("line {number}: {error}"))?;
         if line.trim_ascii().is_empty() {
             continue;
         }
-        let (store, parsed) = entry::parse(&line, None, sink);
+        let (store, parsed) = entry::parse(line.as_bytes(), None, sink);
         if let Some(store) = store.filter(|_| is_first) {
             sink.send(Found::Format(store.name()));
         }
         is_first = false;
         sink.key("line", number, parsed).map_err(|why| {
-            if serde_json::from_slice::<IgnoredAny>(&line).is_err_and(|error| error.is_eof()) {
+            if serde_json::from_str::<IgnoredAny>(&line).is_err_and(|error| error.is_eof()) {
                 format!("line {number} is cut off; get a complete copy of the file")
-            } else if std::str::from_utf8(&line).is_err() {
-                format!("line {number}: {NOT_UTF8}")
             } else {
                 why
             }
@@ -88,10 +85,10 @@ pub(super) fn read_documents(text: impl Read, sink: &Sink) -> Result<(), String>
 }
 
 fn explain(error: &serde_json::Error) -> String {
-    match error.to_string() {
-        _ if error.is_eof() => format!("the JSON is cut off in line {}; get a complete copy of the file", error.line()),
-        why if why.starts_with("invalid unicode code point") => format!("line {}: {NOT_UTF8}", error.line()),
-        why => format!("the JSON is not understood: {why:.300}"),
+    if error.is_eof() {
+        format!("the JSON is cut off in line {}; get a complete copy of the file", error.line())
+    } else {
+        format!("the JSON is not understood: {:.300}", error.to_string())
     }
 }
 

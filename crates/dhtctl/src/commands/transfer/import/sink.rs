@@ -6,10 +6,6 @@ use restore::key_lines::KeyLine;
 use std::cell::Cell;
 use tokio::sync::mpsc;
 
-/// No program can tell which of the many older encodings a file has.
-pub(super) const NOT_UTF8: &str =
-    "it is not UTF-8; name its encoding, for example --encoding windows-1252 for a western European Excel";
-
 #[derive(Debug)]
 pub(super) enum Found {
     Format(&'static str),

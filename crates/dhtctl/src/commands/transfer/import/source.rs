@@ -31,7 +31,7 @@ pub(super) struct SourceFlags {
     /// Begin with this line, or with this entry of a JSON array, to continue an import.
     #[arg(long, value_name = "N", default_value_t = 1, hide_default_value = true)]
     from_line: u64,
-    /// The encoding of a file that is neither UTF-8 nor UTF-16, such as windows-1252.
+    /// The encoding of a file that is not UTF-8 and has no byte order mark, such as windows-1252.
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
     /// The table has no header: each row is a key and its value.

@@ -4,7 +4,7 @@ use super::dotenv::{self, Likeness};
 use super::json;
 use super::sink::Sink;
 use super::table::{self, Columns};
-use daemon::input::{self, Encoding};
+use daemon::input::{self, Encoding, Text};
 use flate2::read::MultiGzDecoder;
 use std::fmt::Display;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
@@ -18,6 +18,9 @@ const OTHERS: [(&[u8], &str); 6] = [
     (b"BZh91AY", "compressed with bzip2; unpack it"),
     (b"REDIS00", "a dump of Redis; start a Redis with it, and use --from redis://HOST:PORT"),
 ];
+/// These encodings are often valid UTF-8 too, and would give keys with zero bytes.
+const ZERO_BYTES: &str = "the input begins with zero bytes among its letters, as UTF-32 does, or UTF-16 without a byte order mark; \
+                          save it as UTF-8, or give --encoding utf-16le or --encoding utf-16be";
 /// Enough to see the name of the first field.
 const SIGNIFICANT_BYTES: usize = 10;
 const HEAD_BYTES_MAX: u64 = 64 << 10;
@@ -35,13 +38,20 @@ pub(super) struct Hints {
 /// # Errors
 /// One line that says what is wrong, and where.
 pub(super) fn read(source: impl Read, hints: &Hints, sink: &Sink) -> Result<(), String> {
-    read_any_format(source, hints, sink)?;
+    let mut text = Text::new(unpack(source).map_err(unreadable)?, hints.encoding);
+    read_any_format(&mut text, hints, sink).map_err(|why| match text.malformed_at() {
+        // No program can tell which of the many older encodings a file has.
+        Some((line, encoding)) => format!(
+            "line {line}: it is not valid {}; name its encoding, for example --encoding windows-1252 for a western European Excel",
+            encoding.name()
+        ),
+        None => why,
+    })?;
     // Entries that `jq` has taken out of their answer end with the input.
     sink.end_etcd_answer()
 }
 
-fn read_any_format(source: impl Read, hints: &Hints, sink: &Sink) -> Result<(), String> {
-    let mut text = unpack(source, hints.encoding).map_err(unreadable)?;
+fn read_any_format(mut text: impl BufRead, hints: &Hints, sink: &Sink) -> Result<(), String> {
     let (mut head, mut significant) = (Vec::new(), Vec::new());
     for byte in (&mut text).take(HEAD_BYTES_MAX).bytes() {
         head.push(byte.map_err(unreadable)?);
@@ -49,6 +59,9 @@ fn read_any_format(source: impl Read, hints: &Hints, sink: &Sink) -> Result<(), 
         if significant.len() == SIGNIFICANT_BYTES {
             break;
         }
+    }
+    if significant.contains(&0) {
+        return Err(ZERO_BYTES.to_owned());
     }
     if significant.is_empty() && (head.len() as u64) < HEAD_BYTES_MAX {
         // A command that fails prints nothing, and a pipe hides its exit code.
@@ -98,12 +111,12 @@ pub(super) fn unreadable(error: impl Display) -> String {
     format!("can't read the input: {error}")
 }
 
-fn unpack<'a>(source: impl Read + 'a, encoding: Option<&'static Encoding>) -> io::Result<Box<dyn BufRead + 'a>> {
+fn unpack<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let (head, source) = input::peek(source, 7)?;
     match OTHERS.iter().find(|(magic, _)| head.starts_with(magic)) {
         Some((_, what)) => Err(io::Error::other(format!("it is {what}"))),
-        None if head.starts_with(b"\x1f\x8b") => input::decode(MultiGzDecoder::new(source), encoding),
-        None => input::decode(source, encoding),
+        None if head.starts_with(b"\x1f\x8b") => Ok(Box::new(MultiGzDecoder::new(source))),
+        None => Ok(Box::new(source)),
     }
 }
 

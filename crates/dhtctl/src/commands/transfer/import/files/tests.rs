@@ -81,7 +81,8 @@ fn all_formats_are_recognised() {
         "n=Zoë\t # who\rp=8080 \r",
         "{\n  \"n\": \"Zoë\",\n  \"p\": \"8080\"\n}\n",
     ] {
-        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let marked = format!("\u{feff}{}", text.trim_start_matches('\u{feff}'));
+        let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for saved in [text.as_bytes(), &utf16, &gzip(text)] {
             assert_eq!(keys_from(saved, 1), Ok(vec![line("n", "Zoë"), line("p", "8080")]), "{text}");
         }
@@ -109,7 +110,14 @@ fn mistakes_are_refused_with_their_place() {
         (b"key,value\na\n", "line 2: it has no value"),
         (b"key,value,ttl\na,1,60\n", "line 2: the TTL"),
         (b"key,value,value\na,1,2\n", "twice"),
-        (b"key,value\na,Zo\xeb\n", "--encoding"),
+        (b"key,value\na,Zo\xeb\n", "line 2: it is not valid UTF-8; name its encoding"),
+        (b"key,value\r\na,1\r\nb,Zo\xeb\r\n", "line 3: it is not valid UTF-8"),
+        (b"key,value\ra,1\rb,Zo\xeb\r", "line 3: it is not valid UTF-8"),
+        (b"[{\"key\":\"a\",\n\"value\":\"Zo\xeb\"}]", "line 2: it is not valid UTF-8"),
+        (b"\xff\xfea\0,\0\0\xd8b\0", "line 1: it is not valid UTF-16LE"),
+        (b"a\0,\x001\0", "--encoding utf-16le"),
+        (b"\0a\0,\x001", "--encoding utf-16be"),
+        (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
         (b"a;1,5\nb;2,5\n", "key and value"),
         (b"```csv\nkey,value\na,1\n```\n", "Markdown"),
         (b"// keys\n{\"key\":\"a\",\"value\":\"1\"}\n", "comment"),
@@ -147,7 +155,7 @@ fn mistakes_are_refused_with_their_place() {
         let error = keys_from(text, 1).unwrap_err();
         assert!(error.contains(expected), "{}: {error}", text.escape_ascii());
     }
-    assert_eq!(keys_from(&b"{\"key\"\n\xff\n{\"key\":\"a\",\"value\":1}"[..], 3), Ok(vec![line("a", "1")]));
+    assert_eq!(keys_from(&b"{\"key\"\n?\n{\"key\":\"a\",\"value\":1}"[..], 3), Ok(vec![line("a", "1")]));
 }
 
 #[test]

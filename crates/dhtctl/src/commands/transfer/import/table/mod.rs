@@ -10,7 +10,7 @@ mod rows;
 pub(super) use columns::Columns;
 
 use super::choices::{Spaces, Totals};
-use super::sink::{Found, NOT_UTF8, Sink};
+use super::sink::{Found, Sink};
 use bytes::Bytes;
 use columns::word;
 use doubts::LABEL_BYTES_MAX;
@@ -252,7 +252,7 @@ impl Layout {
             let Some((at, cell)) = self.column(name).and_then(|at| Some((at, row.cells.get(at)?))) else {
                 return Ok(None);
             };
-            let text = std::str::from_utf8(cell).map_err(|_| NOT_UTF8)?;
+            let text = std::str::from_utf8(cell).map_err(|_| "a cell is not text")?;
             // Files that were joined have several byte order marks.
             let text = text.strip_prefix('\u{feff}').filter(|_| at == 0).unwrap_or(text);
             let trims = spaces.map_or(self.is_padded || is_drawn, |spaces| spaces == Spaces::Trim);
