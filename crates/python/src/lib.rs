@@ -16,6 +16,7 @@ mod fences;
 mod lease;
 mod panics;
 mod scan;
+mod settings;
 mod transaction;
 mod unforked;
 mod watch;
@@ -30,6 +31,8 @@ mod _native {
     use crate::lease::Lease;
     #[pymodule_export]
     use crate::scan::Scan;
+    #[pymodule_export]
+    use crate::settings::{find_identity, find_leaders, find_timeout, find_token};
     #[pymodule_export]
     use crate::transaction::Run;
     #[pymodule_export]

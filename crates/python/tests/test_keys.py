@@ -209,6 +209,13 @@ def test_a_variable_that_cannot_be_used_is_not_ignored(monkeypatch, name, value)
         ringleader.Client()
 
 
+def test_variables_are_read_as_in_dhtctl(monkeypatch, cluster, key):
+    monkeypatch.setenv("DHT_TIMEOUT", "2min")
+    monkeypatch.setenv("DHT_LEADERS", " ".join(f"http://{address}" for address in cluster.leaders.split(",")))
+    with ringleader.Client() as db:
+        assert db.get(key) is None
+
+
 def test_outcomes_are_honest(tmp_path):
     with pytest.raises(ringleader.UnavailableError):
         ringleader.Client("127.0.0.1:14999", timeout=0.3).put("k", "v")
