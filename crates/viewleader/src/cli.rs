@@ -51,10 +51,6 @@ struct Flags {
     /// Partitions of a new cluster: a power of two up to 65536
     #[arg(long, default_value_t = PARTITIONS_DEFAULT)]
     partitions: u32,
-    /// In a new cluster, only the part of a key inside {…} decides where it is stored. Clients of version 0.1 need false
-    #[arg(long, value_name = "true|false", default_value_t = true, num_args = 0..=1, default_missing_value = "true")]
-    #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
-    hash_tags: bool,
     /// Replicas per partition in a new cluster. Later, `dhtctl cluster set` changes it [default: 3]
     #[arg(long)]
     replication: Option<u8>,
@@ -90,12 +86,7 @@ impl Flags {
             http: Some(self.http),
             http_allow_hosts: self.common.http_allow_host,
             insecure: self.common.insecure,
-            cluster: ClusterSettings {
-                partitions,
-                hash_tags: self.hash_tags,
-                replication: self.replication,
-                expect_nodes: self.expect_nodes,
-            },
+            cluster: ClusterSettings { partitions, replication: self.replication, expect_nodes: self.expect_nodes },
             node_timeout: self.node_timeout,
             replace_after: self.replace_after,
             environment,

@@ -59,8 +59,6 @@ pub struct Config {
 pub struct ClusterSettings {
     /// The number of partitions. It never changes.
     pub partitions: PartitionCount,
-    /// Whether only the part of a key inside `{…}` decides where it is stored. That never changes either.
-    pub hash_tags: bool,
     /// Replicas per partition, if the operator has given a number. It is an alarm if an existing cluster has fewer.
     pub replication: Option<u8>,
     /// Storage nodes that must register before the first partition map.

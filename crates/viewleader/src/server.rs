@@ -8,7 +8,7 @@ use crate::network::{HostNetwork, KEEPALIVE_INTERVAL, Network};
 use crate::raft::{self, Group, GroupOptions};
 use crate::services::{CoordinationService, LeadersService, show_metrics};
 use crate::task_keeper::TaskKeeper;
-use crate::{ClusterSettings, Config, Error, console, join_group, leader_task};
+use crate::{Config, Error, console, join_group, leader_task};
 use daemon::admin::{Admin, Check};
 use daemon::browser_guard::HostNames;
 use daemon::gate::{AuditLog, Gate, Guarded};
@@ -283,13 +283,12 @@ fn leader_settings(config: &Config, authority: Option<&Authority>) -> Result<Lea
     let (high, low) = (getrandom::u64().map_err(random)?, getrandom::u64().map_err(random)?);
     let random = ClusterId::drawn(u128::from(high) << 64 | u128::from(low));
     let cluster = authority.map_or(random, Authority::cluster);
-    let ClusterSettings { partitions, hash_tags, .. } = config.cluster;
     Ok(LeaderSettings {
         node_timeout_ms: config.node_timeout.as_millis() as u64,
         replace_after_ms: config.replace_after.as_millis() as u64,
         bootstrap: Bootstrap {
             cluster,
-            partition_count: if hash_tags { partitions.with_hash_tags() } else { partitions },
+            partition_count: config.cluster.partitions.with_hash_tags(),
             replication: config.cluster.replication.unwrap_or(REPLICATION_DEFAULT),
             expected_nodes: config.cluster.expect_nodes,
         },

@@ -178,7 +178,6 @@ impl Cluster {
                 partitions: PartitionCount::new(16).unwrap(),
                 replication: None,
                 expect_nodes: 3,
-                hash_tags: true,
             },
             // Fake nodes send no heartbeats, so they must not time out. Their deaths are proven by closed ports.
             node_timeout: 2 * PATIENCE,

@@ -94,12 +94,7 @@ fn config(place: usize, directory: &Path) -> Config {
         http: None,
         http_allow_hosts: Vec::new(),
         insecure: true,
-        cluster: ClusterSettings {
-            partitions: PartitionCount::new(16).unwrap(),
-            replication: None,
-            expect_nodes: 3,
-            hash_tags: true,
-        },
+        cluster: ClusterSettings { partitions: PartitionCount::new(16).unwrap(), replication: None, expect_nodes: 3 },
         // The node sends no heartbeats, so it must not time out.
         node_timeout: Duration::from_secs(100_000),
         replace_after: Duration::from_secs(100_000),

@@ -49,7 +49,7 @@ pub(super) fn start(world: World, network: &Network, host: Host, directory: &Pat
         http: None,
         http_allow_hosts: Vec::new(),
         insecure: true,
-        cluster: ClusterSettings { partitions, replication: None, expect_nodes: 3, hash_tags: true },
+        cluster: ClusterSettings { partitions, replication: None, expect_nodes: 3 },
         node_timeout: ms(1500),
         replace_after: Duration::from_secs(100_000),
         environment: environment(network, host),
