@@ -47,19 +47,10 @@ impl Introductions {
 
     /// Which generation of the trust each member uses; 0 for a member that doesn't answer.
     pub(crate) async fn trust_generations(&self) -> BTreeMap<MemberId, u64> {
-        self.ask_all().await.map(|(member, answer)| (member, answer.trust_generation)).collect()
-    }
-
-    /// P65 (groups): a member that may be unable to read a group size, because it is of an earlier version or doesn't answer.
-    pub(crate) async fn member_without_groups(&self) -> Option<MemberId> {
-        self.ask_all().await.find(|(_, answer)| !answer.knows_groups).map(|(member, _)| member)
-    }
-
-    /// Asks all members. An empty introduction stands for a member that doesn't answer.
-    async fn ask_all(&self) -> impl Iterator<Item = (MemberId, v1::Introduction)> + use<> {
         let addresses = self.group.addresses();
         let answers = join_all(addresses.values().map(|address| self.ask(address))).await;
-        addresses.into_keys().zip(answers.into_iter().map(Result::unwrap_or_default))
+        let generations = answers.into_iter().map(|answer| answer.map_or(0, |answer| answer.trust_generation));
+        addresses.into_keys().zip(generations).collect()
     }
 
     /// Asks one member. Also passes the member's time to the agreed clock, and merges its roster.

@@ -174,21 +174,10 @@ pub(super) type Answer<T> = Result<T, Declined>;
 pub(super) enum Declined {
     #[error("it lacks earlier chunks of the snapshot")]
     Chunk(ChunkError),
-    /// Only members up to release 0.5 send this. Later ones answer with a gRPC status.
-    #[error("its Raft core has stopped")]
-    Stopped(StopCause),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ChunkError {
     /// The chunk does not follow the last one, so the leader begins again. Both fields have a snapshot's ID and an offset.
     OutOfOrder { expected: (String, u64), got: (String, u64) },
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) enum StopCause {
-    /// The sender appends details, so such an answer can't be decoded. The effect is the same: the call has failed.
-    Storage,
-    Panic,
-    Shutdown,
 }

@@ -79,15 +79,6 @@ impl LeadersService {
         tracing::info!(operation = %order.words(), "an operator changes the cluster");
         // An order that would be refused does not go into the log, however long it is.
         let (commands, tried_out) = self.try_out(order).await?;
-        if matches!(commands[..], [Command::SetGroupSize(_)])
-            && let Some(member) = self.introductions.member_without_groups().await
-        {
-            let why = format!(
-                "viewleader {member} doesn't answer or is of an earlier version, and could not read a group-size; start it, \
-                 upgrade it, or remove it first"
-            );
-            return Err(error(ErrorCode::Refused, why));
-        }
         let mut epoch = if commands.is_empty() { tried_out.epoch() } else { Epoch(0) };
         for (done, command) in commands.into_iter().enumerate() {
             epoch = self.commit(command).await.map_err(|mut error| {

@@ -35,10 +35,6 @@ impl Order {
     pub(super) fn commands(&self, state: &ClusterState) -> Vec<Command> {
         match self {
             Order::Duties(nodes, duty) => state.commands_for_duty(nodes, *duty),
-            // The command would change nothing, except that version 0.5 could no longer read the log.
-            Order::Single(Command::SetGroupSize(size)) if state.view().is_some() && *size == state.group_size() => {
-                Vec::new()
-            }
             Order::Single(command) => vec![command.clone()],
         }
     }
