@@ -138,7 +138,7 @@ pub struct View {
     pub configurations: SharedList<Arc<Configuration>>,
     /// How fast each node may send data to fill other nodes, in bytes per second. 0 means unlimited.
     pub fill_bytes_per_second: u64,
-    /// P83 (protocol level): what all servers understand. It never falls. The viewleaders' snapshots contain it separately.
+    /// P83 (protocol level): what all servers understand. It never falls. A viewleader's snapshot tells it by its format.
     #[serde(skip)]
     pub level: ProtocolLevel,
 }

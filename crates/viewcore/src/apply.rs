@@ -233,7 +233,6 @@ mod tests {
         assert_eq!(state.apply(&activate(3)), Ok(Done::Activated(vec![false])));
         assert!(!configuration(&state).is_activated());
         let before = state.epoch();
-        // Logs of earlier versions contain `ActivateOne`.
         for command in [Command::ActivateOne { partition: PartitionId(0), term: Term(4) }, activate(4)] {
             assert_eq!(state.apply(&command), Ok(Done::Activated(vec![true])));
             assert!(configuration(&state).is_activated());

@@ -14,7 +14,7 @@ pub const NODES_MAX: usize = 4096;
 /// The most recoveries that are remembered.
 pub const RECOVERIES_MAX: usize = 64;
 
-/// The view, and the data needed to change it safely. Snapshots contain its encoding: append fields, never reorder them.
+/// The view, and the data needed to change it safely. Its encoding is part of a [`Snapshot`](crate::Snapshot).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterState {
     /// `None` until the cluster is created. Shared, so that publishing it costs nothing.
@@ -35,25 +35,17 @@ pub struct ClusterState {
     pub(crate) weights: BTreeMap<NodeId, u32>,
     /// The newest [`RECOVERIES_MAX`] recoveries.
     pub(crate) recoveries: Vec<Recovery>,
-    /// The key of each node's data directory. P20 (node registration). Snapshots contain it separately, because older
-    /// ones lack it.
-    #[serde(skip)]
+    /// The key of each node's data directory. P20 (node registration).
     pub directory_keys: BTreeMap<NodeId, DirectoryKey>,
-    /// The certificate authorities, join tokens and revocations. Snapshots contain it separately, too.
-    #[serde(skip)]
+    /// The certificate authorities, join tokens and revocations.
     pub security: Security,
-    /// The users and their permissions. Snapshots contain them separately, too.
-    #[serde(skip)]
+    /// The users and their permissions.
     pub users: Arc<Users>,
-    /// P34 (versions after a restore): the offset that storage nodes add to the seqs that clients see. Snapshots contain it separately,
-    /// too.
-    #[serde(skip)]
+    /// P34 (versions after a restore): the offset that storage nodes add to the seqs that clients see.
     pub version_offset: u64,
-    /// P65 (groups): the group size that an operator has set. Snapshots contain it separately, too.
-    #[serde(skip)]
+    /// P65 (groups): the group size that an operator has set.
     pub chosen_group_size: Option<GroupSize>,
-    /// Whether a command has set the replication at protocol level 0.8 or later. Snapshots contain it separately, too.
-    #[serde(skip)]
+    /// Whether a command has set the replication at protocol level 0.8 or later.
     pub is_replication_chosen: bool,
 }
 
@@ -172,7 +164,7 @@ impl ClusterState {
         &self.policy
     }
 
-    /// P65 (groups): the group size in effect. A cluster that an earlier version created has no groups until an operator sets a size.
+    /// P65 (groups): the group size in effect. Until an operator sets one, the cluster's ID tells the default.
     pub fn group_size(&self) -> GroupSize {
         let default = if self.cluster().has_groups_by_default() { GroupSize::Auto } else { GroupSize::Unlimited };
         self.chosen_group_size.unwrap_or(default)

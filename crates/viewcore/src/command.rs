@@ -22,7 +22,7 @@ pub enum Command {
     Register(Registration),
     /// Changes the view as the leader planned it.
     Change(Change),
-    /// [`Command::Activate`] for a single partition. Only logs of earlier versions contain it.
+    /// [`Command::Activate`] for a single partition. No leader proposes it, but it keeps the positions of the later variants.
     ActivateOne {
         partition: PartitionId,
         /// The term of the configuration to activate.
@@ -57,7 +57,7 @@ pub enum Command {
     OffsetVersions(u64),
     /// For a restore: adds the users whose names are free. If they were added one at a time, the first user would lock the operator out.
     AddUsers(Users),
-    /// P65 (groups): sets the group size. Members of version 0.5 can't read this command.
+    /// P65 (groups): sets the group size.
     SetGroupSize(GroupSize),
     /// P83 (protocol level): all servers have announced this level.
     RaiseLevel {

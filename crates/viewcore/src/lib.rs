@@ -13,7 +13,7 @@
 //!   about users (`user_changes.rs`). A part of it, [`Security`], has the cluster's certificate authority.
 //! - [`Coordination`] holds leases and locks. It changes hundreds of times per second and is independent of the view.
 //!
-//! If all viewleaders lose their disks, [`Refounding`] rebuilds both values from the storage nodes' disks.
+//! A [`Snapshot`] holds both values. If all viewleaders lose their disks, [`Refounding`] rebuilds them from the storage nodes' disks.
 //!
 //! # The leader
 //!
@@ -63,6 +63,7 @@ mod registration;
 pub mod security;
 mod security_order;
 pub mod sickness;
+mod snapshot;
 mod stalls;
 pub mod tasks;
 pub mod traffic;
@@ -85,5 +86,6 @@ pub use refounding::{NodeSummary, Refounding, ReplicaSummary};
 pub use security::Security;
 pub use security_order::{AuthorityKeys, JoinTokenHash, SecurityOrder};
 pub use sickness::{Sickness, Symptoms};
+pub use snapshot::{Snapshot, SnapshotError};
 pub use traffic::Traffic;
 pub use verdict::{Verdict, verdict};

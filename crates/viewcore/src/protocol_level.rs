@@ -126,7 +126,7 @@ impl ClusterState {
         self.view.as_ref().map_or(ProtocolLevel::V0_7, |view| view.level)
     }
 
-    /// Puts the level back into a state that was read from a snapshot.
+    /// Puts the level back into a state that was decoded. A view's encoding lacks it.
     pub fn restore_level(&mut self, level: ProtocolLevel) {
         if let Some(view) = &mut self.view {
             Arc::make_mut(view).level = level;

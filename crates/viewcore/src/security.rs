@@ -22,8 +22,7 @@ const TOKENS_MAX: usize = 1000;
 /// How many identities may be revoked.
 const REVOKED_MAX: usize = 10_000;
 
-/// Everything about certificates that the viewleaders agree on. Snapshots contain its encoding: append fields, never
-/// reorder them.
+/// Everything about certificates that the viewleaders agree on. Its encoding is part of a [`Snapshot`](crate::Snapshot).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Security {
     generation: u64,

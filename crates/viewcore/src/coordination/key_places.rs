@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{LeaseId, PartitionId};
 
-/// Snapshots contain its encoding: append fields, never reorder them.
+/// Its encoding is part of a [`Snapshot`](crate::Snapshot).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyPlaces {
     /// Of the leases that are alive.

@@ -3,7 +3,7 @@
 //! A leader reports how long it has led since its last report. A renewal begins to age with the first report that a leader makes after
 //! it has seen the renewal. So an age is never too high, contains no time without a leader, and does not depend on any wall clock.
 //!
-//! Members of version 0.2 ignore the reports. Members may therefore know different ages, and applying a request must never
+//! Some stored snapshots lack the ages. Members may therefore know different ages, and applying a request must never
 //! depend on them. Only the leader's [`LeaseClock`](super::LeaseClock) reads them.
 
 use super::Request;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use types::LeaseId;
 
 /// No lease has this ID.
-pub const NO_LEASE: LeaseId = LeaseId(0);
+pub(crate) const NO_LEASE: LeaseId = LeaseId(0);
 
 /// A leader's report. Unlike other requests it must not be repeated, because its time would count twice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,8 +23,7 @@ pub struct TimeReport {
     pub last_renewal: u64,
 }
 
-/// In the log, a report is the expiry of a lease that does not exist. Members of version 0.2 can read that, and it has no effect
-/// on them.
+/// In the log, a report is the expiry of a lease that does not exist. Stored logs contain this form.
 impl From<TimeReport> for Request {
     fn from(report: TimeReport) -> Request {
         Request::Expire(vec![(NO_LEASE, report.elapsed_ms), (NO_LEASE, report.last_renewal)])
@@ -39,7 +38,7 @@ impl TimeReport {
     }
 }
 
-/// The ages of renewals. Snapshots contain them as JSON: the names are part of the format.
+/// The ages of renewals. Snapshots of format 1 contain them as JSON, so the names must not change.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LeaseAges {
     /// The sum of all reports.

@@ -27,37 +27,37 @@ pub struct Lease {
 
 /// All leases that are alive.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(from = "Stored")]
+#[serde(from = "StoredLeases")]
 pub struct Leases {
     minted: u64,
     renewals: u64,
     leases: BTreeMap<LeaseId, Lease>,
+    /// The users who created leases. Leases that anyone may use are missing.
+    owners: BTreeMap<LeaseId, String>,
+    ages: LeaseAges,
     #[serde(skip)]
     by_renewal: BTreeMap<u64, LeaseId>,
     #[serde(skip)]
     by_request: BTreeMap<RequestId, LeaseId>,
-    /// The users who created leases. Leases that anyone may use are missing. Snapshots contain the owners separately,
-    /// because older ones lack them.
-    #[serde(skip)]
-    owners: BTreeMap<LeaseId, String>,
-    /// Snapshots contain these separately, too.
-    #[serde(skip)]
-    ages: LeaseAges,
 }
 
 /// The stored part of [`Leases`]. The indexes are rebuilt from it.
 #[derive(Deserialize)]
-struct Stored {
-    minted: u64,
-    renewals: u64,
-    leases: BTreeMap<LeaseId, Lease>,
+pub(crate) struct StoredLeases {
+    pub(crate) minted: u64,
+    pub(crate) renewals: u64,
+    pub(crate) leases: BTreeMap<LeaseId, Lease>,
+    pub(crate) owners: BTreeMap<LeaseId, String>,
+    pub(crate) ages: LeaseAges,
 }
 
-impl From<Stored> for Leases {
-    fn from(Stored { minted, renewals, leases }: Stored) -> Self {
+impl From<StoredLeases> for Leases {
+    fn from(StoredLeases { minted, renewals, leases, owners, mut ages }: StoredLeases) -> Self {
         let by_renewal = leases.iter().map(|(id, lease)| (lease.renewal, *id)).collect();
         let by_request = leases.iter().map(|(id, lease)| (lease.request, *id)).collect();
-        Leases { minted, renewals, leases, by_renewal, by_request, owners: BTreeMap::new(), ages: LeaseAges::default() }
+        // Release 0.2 stored the ages that it had received, even if their leases had been renewed since.
+        ages.retain(&by_renewal);
+        Leases { minted, renewals, leases, owners, ages, by_renewal, by_request }
     }
 }
 
@@ -72,24 +72,19 @@ impl Leases {
         self.owners.get(&lease).map(String::as_str)
     }
 
-    pub(super) fn owners(&self) -> &BTreeMap<LeaseId, String> {
-        &self.owners
-    }
-
-    pub(super) fn set_owners(&mut self, owners: BTreeMap<LeaseId, String>) {
-        self.owners = owners;
-    }
-
     /// How long ago the leases were renewed.
     pub fn ages(&self) -> &LeaseAges {
         &self.ages
     }
 
-    /// Restores the ages from a snapshot, and drops the outdated ones. A member of version 0.2 passes on the ages that it has received,
-    /// even if their leases have been renewed since.
-    pub(super) fn set_ages(&mut self, ages: LeaseAges) {
-        self.ages = ages;
-        self.ages.retain(&self.by_renewal);
+    pub(crate) fn to_stored(&self) -> StoredLeases {
+        StoredLeases {
+            minted: self.minted,
+            renewals: self.renewals,
+            leases: self.leases.clone(),
+            owners: self.owners.clone(),
+            ages: self.ages.clone(),
+        }
     }
 
     pub(super) fn grow_older(&mut self, report: TimeReport) {

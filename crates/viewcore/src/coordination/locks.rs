@@ -33,12 +33,11 @@ pub struct Lock {
 
 /// All locks that are held.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(from = "Stored")]
+#[serde(from = "StoredLocks")]
 pub struct Locks {
     tokens_minted: u64,
     locks: BTreeMap<String, Lock>,
-    /// Tokens up to this one were issued by a cluster whose backup was restored here. Snapshots contain it separately.
-    #[serde(skip)]
+    /// Tokens up to this one were issued by a cluster whose backup was restored here.
     retired_tokens: FencingToken,
     /// The number of all claims, both granted and waiting.
     #[serde(skip)]
@@ -50,16 +49,17 @@ pub struct Locks {
 
 /// The stored part of [`Locks`].
 #[derive(Deserialize)]
-struct Stored {
-    tokens_minted: u64,
-    locks: BTreeMap<String, Lock>,
+pub(crate) struct StoredLocks {
+    pub(crate) tokens_minted: u64,
+    pub(crate) locks: BTreeMap<String, Lock>,
+    pub(crate) retired_tokens: FencingToken,
 }
 
-impl From<Stored> for Locks {
-    fn from(Stored { tokens_minted, locks }: Stored) -> Self {
+impl From<StoredLocks> for Locks {
+    fn from(StoredLocks { tokens_minted, locks, retired_tokens }: StoredLocks) -> Self {
         let claims = locks.values().map(|lock| 1 + lock.queue.len()).sum();
         let held = locks.values().map(|lock| lock.holder.token).collect();
-        Locks { tokens_minted, locks, claims, held, retired_tokens: FencingToken(0) }
+        Locks { tokens_minted, locks, retired_tokens, claims, held }
     }
 }
 
@@ -89,12 +89,17 @@ impl Locks {
         FencingToken(self.tokens_minted)
     }
 
+    /// The tokens up to this one were issued by a cluster whose backup was restored here.
     pub fn retired_tokens(&self) -> FencingToken {
         self.retired_tokens
     }
 
-    pub(super) fn set_retired_tokens(&mut self, through: FencingToken) {
-        self.retired_tokens = through;
+    pub(crate) fn to_stored(&self) -> StoredLocks {
+        StoredLocks {
+            tokens_minted: self.tokens_minted,
+            locks: self.locks.clone(),
+            retired_tokens: self.retired_tokens,
+        }
     }
 
     /// Issues only tokens after `through` from now on. Returns the newest token.

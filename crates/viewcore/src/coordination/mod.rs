@@ -48,17 +48,15 @@ pub use request::{Done, Outcome, Refusal, Request, check_lock_name};
 
 use claim::Identity;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
-use types::{FencingToken, GrantAnswer, GrantQuestion, LeaseId, PartitionId};
+use std::collections::BTreeSet;
+use types::{GrantAnswer, GrantQuestion, LeaseId, PartitionId};
 
-/// All leases and locks. Snapshots contain its encoding: append fields, never reorder them.
+/// All leases and locks. Its encoding is part of a [`Snapshot`](crate::Snapshot).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Coordination {
-    leases: Leases,
-    locks: Locks,
-    /// Snapshots contain these separately, from protocol level 0.8 on.
-    #[serde(skip)]
-    key_places: KeyPlaces,
+    pub(crate) leases: Leases,
+    pub(crate) locks: Locks,
+    pub(crate) key_places: KeyPlaces,
 }
 
 impl Coordination {
@@ -74,11 +72,6 @@ impl Coordination {
     /// The partitions that may have keys of each lease.
     pub fn key_places(&self) -> &KeyPlaces {
         &self.key_places
-    }
-
-    /// Restores [`Coordination::key_places`] from a snapshot.
-    pub fn set_key_places(&mut self, key_places: KeyPlaces) {
-        self.key_places = key_places;
     }
 
     /// P89 (keys of leases): what has to be committed with [`Request::PlaceKeys`] before this question is answered.
@@ -99,31 +92,6 @@ impl Coordination {
             ended_leases: ended_leases.map(|(lease, _)| *lease).collect(),
             newest_token: self.locks.tokens_issued(),
         }
-    }
-
-    /// The owners of leases, for a snapshot.
-    pub fn lease_owners(&self) -> &BTreeMap<LeaseId, String> {
-        self.leases.owners()
-    }
-
-    /// The fencing tokens up to this one were issued by a cluster whose backup was restored here. For a snapshot.
-    pub fn retired_tokens(&self) -> FencingToken {
-        self.locks.retired_tokens()
-    }
-
-    /// Restores [`Coordination::retired_tokens`] from a snapshot.
-    pub fn set_retired_tokens(&mut self, through: FencingToken) {
-        self.locks.set_retired_tokens(through);
-    }
-
-    /// Restores the owners from a snapshot.
-    pub fn set_lease_owners(&mut self, owners: BTreeMap<LeaseId, String>) {
-        self.leases.set_owners(owners);
-    }
-
-    /// Restores the ages of the leases from a snapshot.
-    pub fn set_lease_ages(&mut self, ages: LeaseAges) {
-        self.leases.set_ages(ages);
     }
 
     /// Applies one request. The names of all locks that got another holder or queue are added to `touched`. Like

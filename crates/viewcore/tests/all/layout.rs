@@ -505,7 +505,7 @@ fn the_rebuild_of_a_zone_leaves_room_for_new_values() {
         let (replicas, bytes) =
             cluster.settle().into_iter().filter_map(waiting).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1));
         let case = format!("{nodes} nodes at {percent} %: {}", cluster.describe());
-        assert_eq!(replicas, zone.clone().map(|place| cluster.loads()[place]).sum(), "{case}");
+        assert_eq!(replicas, zone.clone().map(|place| cluster.loads()[place]).sum::<usize>(), "{case}");
         assert_eq!((replicas == 0, bytes), (percent <= 55, replicas as u64 * BYTES * 5 / 4), "{case}");
         assert!(cluster.fullest() <= before.max(if replicas == 0 { 0.85 } else { 0.8 }), "{case}");
         cluster.lose(zone, Life::Alive);

@@ -86,8 +86,7 @@ fn a_delayed_report_does_not_age_a_newer_renewal() {
     assert_eq!(remaining_for_new_leader_ms(&group), Some(TTL_MS - 400));
 }
 
-/// Guards against ending a lease early whose last renewal was lost with the other members, or was applied by a member that
-/// keeps no ages.
+/// Guards against ending a lease early whose last renewal was lost with the other members.
 #[test]
 fn outdated_ages_do_not_count() {
     let mut aged = with_lease();
@@ -95,11 +94,8 @@ fn outdated_ages_do_not_count() {
         apply(&mut aged, TimeReport { elapsed_ms: 900, last_renewal: 1 });
     }
     assert_eq!(remaining_for_new_leader_ms(&aged), Some(TTL_MS - 900));
-    let mut renewed = with_lease();
-    apply(&mut renewed, Request::KeepAlive(vec![LEASE]));
-    renewed.set_lease_ages(aged.leases().ages().clone());
     apply(&mut aged, Request::SkipNumbers(10));
-    assert_eq!([&renewed, &aged].map(remaining_for_new_leader_ms), [Some(TTL_MS); 2]);
+    assert_eq!(remaining_for_new_leader_ms(&aged), Some(TTL_MS));
 }
 
 /// Guards against a leader that wakes up and ends leases which no client could renew meanwhile.

@@ -5,7 +5,7 @@
 use super::group_types::{Members, Membership, Meta, Vote, log_id};
 use super::log_store::LogStore;
 use super::member_list::MemberNode;
-use super::snapshot_store::{SnapshotContent, SnapshotStore};
+use super::snapshot_store::SnapshotStore;
 use super::storage::LOG_DIRECTORY;
 use crate::Error;
 use crate::certificates::authority_keys;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use tls::Authority;
-use viewcore::{Command, Refounding, SecurityOrder};
+use viewcore::{Command, Refounding, SecurityOrder, Snapshot};
 
 /// Each new group skips this many member IDs. The IDs of the lost members then count as removed, so none of them can take part if
 /// it turns up again.
@@ -63,15 +63,16 @@ impl NewGroup {
         // The log begins after this entry, so that members that join later get the snapshot.
         let last = Some(log_id(1, member, 1));
         let meta = Meta { last_log_id: last, last_membership: Membership::new(last, alone) };
-        let content = SnapshotContent::new(&state, member, &coordination).encode();
+        let (cluster, level) = (state.cluster(), state.level());
+        let content = Snapshot { state, highest_member_id: member, coordination }.encode();
 
         let (snapshots, _) = SnapshotStore::open(directory.clone())?;
         let log_path = directory.path().join(LOG_DIRECTORY);
         let log = LogStore::open(Arc::new(wal::RealFiles), &log_path, false, snapshots.durable(), |_| {})?;
         log.commit_alone(Vote::new(1, member), Vec::new()).await?;
         let content = content.map_err(|error| Error::Raft(error.to_string()))?;
-        snapshots.store(meta, content).await.map_err(|error| Error::LogFailed(error.to_string()))?;
-        candidate.admitted(member, state.cluster(), BTreeMap::from([(member, address)]))?.set_begun()?;
+        snapshots.store(meta, level, content).await.map_err(|error| Error::LogFailed(error.to_string()))?;
+        candidate.admitted(member, cluster, BTreeMap::from([(member, address)]))?.set_begun()?;
         Ok(member)
     }
 }

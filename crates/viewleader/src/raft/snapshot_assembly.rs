@@ -2,7 +2,6 @@
 
 use super::group_types::{Snapshot, Vote};
 use super::messages::{ChunkError, SnapshotChunk, SnapshotLabel};
-use super::snapshot_store::SnapshotContent;
 
 const CHUNK_BYTES: usize = 1 << 20;
 /// Twice the size of all leases and claims on locks that there can be, with the longest names.
@@ -53,7 +52,7 @@ impl SnapshotAssembly {
             return Ok(None);
         }
         let data = std::mem::take(self).data;
-        SnapshotContent::decode(&data).map_err(|error| ChunkRefused::Invalid(error.to_string()))?;
+        viewcore::Snapshot::decode(&data).map_err(|error| ChunkRefused::Invalid(error.to_string()))?;
         Ok(Some(Snapshot { meta: label.into(), snapshot: data }))
     }
 }
@@ -61,7 +60,6 @@ impl SnapshotAssembly {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::codec;
     use crate::raft::group_types::Meta;
 
     fn chunk(id: &str, offset: u64, data: &[u8], is_last: bool) -> SnapshotChunk {
@@ -72,7 +70,7 @@ mod tests {
     /// Guards against a chunk whose offset makes this member reserve memory up to there, and against mixing the chunks of two snapshots.
     #[test]
     fn chunks_must_follow_each_other() {
-        let content = codec::encode(&SnapshotContent::default()).unwrap();
+        let content = viewcore::Snapshot::default().encode().unwrap();
         let (first, second) = content.split_at(3);
         let mut assembly = SnapshotAssembly::default();
         assert!(assembly.add(chunk("a", 0, first, false)).unwrap().is_none());
@@ -86,8 +84,10 @@ mod tests {
     /// Guards against bytes that are lost or repeated between two chunks.
     #[test]
     fn a_long_snapshot_arrives_unchanged() {
-        let lease_owners = [(types::LeaseId(1), "0123456".repeat(CHUNK_BYTES / 3))].into();
-        let content = SnapshotContent { lease_owners, ..SnapshotContent::default() }.encode().unwrap();
+        let mut long = viewcore::Snapshot::default();
+        let keys = (0..CHUNK_BYTES as u64 / 5).map(|node| (types::NodeId(node), types::DirectoryKey(u64::MAX - node)));
+        long.state.directory_keys = keys.collect();
+        let content = long.encode().unwrap();
         let sent = Snapshot { meta: Meta::default(), snapshot: content.clone() };
         let mut assembly = SnapshotAssembly::default();
         let added = chunks(Vote::new_committed(1, 1), sent).map(|chunk| assembly.add(chunk).unwrap());

@@ -5,7 +5,7 @@
 use super::group_types::{Entry, GroupTypes, LogId, Membership, Meta, Snapshot};
 use super::lock_table::LockTable;
 use super::member_list::MemberList;
-use super::snapshot_store::{DurableSnapshot, SnapshotContent, SnapshotStore};
+use super::snapshot_store::{DurableSnapshot, SnapshotStore};
 use crate::Error;
 use crate::identity::MemberId;
 use daemon::DataDirectory;
@@ -35,8 +35,7 @@ impl StateMachine {
     /// Starts with the snapshot in `directory`; without one, the state is empty.
     pub(super) fn open(directory: Arc<DataDirectory>) -> Result<StateMachine, Error> {
         let (snapshots, last) = SnapshotStore::open(directory)?;
-        let (meta, content) = last.unwrap_or_default();
-        let (state, highest_member_id, coordination) = content.restore();
+        let (meta, viewcore::Snapshot { state, highest_member_id, coordination }) = last.unwrap_or_default();
         Ok(StateMachine {
             published: watch::Sender::new(Arc::new(state.clone())),
             users: watch::Sender::new(state.users.clone()),
@@ -170,14 +169,18 @@ impl RaftStateMachine<GroupTypes> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         let meta = Meta { last_log_id: self.applied, last_membership: self.membership.clone() };
-        let content = SnapshotContent::new(&self.state, self.highest_member_id(), &self.lock_table.read());
+        let content = viewcore::Snapshot {
+            state: self.state.clone(),
+            highest_member_id: self.highest_member_id(),
+            coordination: self.lock_table.read().clone(),
+        };
         Builder { meta, content, snapshots: self.snapshots.clone() }
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, data: Vec<u8>) -> io::Result<()> {
-        let content = SnapshotContent::decode(&data).map_err(io::Error::other)?;
-        self.snapshots.store(meta.clone(), data).await?;
-        let (state, highest_member_id, coordination) = content.restore();
+        let viewcore::Snapshot { state, highest_member_id, coordination } =
+            viewcore::Snapshot::decode(&data).map_err(io::Error::other)?;
+        self.snapshots.store(meta.clone(), state.level(), data).await?;
         self.state = state;
         self.applied = meta.last_log_id;
         self.lock_table.replace(coordination);
@@ -193,7 +196,7 @@ impl RaftStateMachine<GroupTypes> for StateMachine {
 /// Writes a snapshot of the state at one moment, while the state machine continues.
 pub(super) struct Builder {
     meta: Meta,
-    content: SnapshotContent,
+    content: viewcore::Snapshot,
     snapshots: SnapshotStore,
 }
 
@@ -202,7 +205,7 @@ impl RaftSnapshotBuilder<GroupTypes> for Builder {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let data = self.content.encode().map_err(io::Error::other)?;
-        self.snapshots.store(self.meta.clone(), data.clone()).await?;
+        self.snapshots.store(self.meta.clone(), self.content.state.level(), data.clone()).await?;
         Ok(Snapshot { meta: self.meta.clone(), snapshot: data })
     }
 }

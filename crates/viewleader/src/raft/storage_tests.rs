@@ -11,7 +11,6 @@ use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt, RaftSn
 use openraft::testing::blank_ent;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, StorageError};
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -241,22 +240,12 @@ async fn a_gap_between_snapshot_and_log_is_refused() {
     assert!(error.contains("snapshot") && error.contains("--join"), "{error}");
 }
 
-/// Guards against snapshots that lose leases, fencing tokens or users, and against refusing a snapshot of an earlier
-/// version.
+/// Guards against snapshots that lose leases, fencing tokens or users.
 #[tokio::test]
-async fn snapshots_contain_leases_and_older_ones_can_be_read() {
-    use super::codec::encode;
-    use super::snapshot_store::SnapshotContent;
+async fn a_restarted_member_finds_leases_and_users_in_its_snapshot() {
     let directory = tempfile::tempdir().unwrap();
     machine_with_snapshot(directory.path()).await;
     let mut machine = StateMachine::open(Arc::new(DataDirectory::open(directory.path()).unwrap())).unwrap();
-    let state = machine.watch().borrow().as_ref().clone();
-    let older = SnapshotContent::decode(&encode(&(&state, 7u64)).unwrap()).unwrap();
-    assert_eq!((&older.state, older.highest_member_id), (&state, 7));
-    assert!(older.coordination.leases().is_empty());
-    let without_keys = SnapshotContent::decode(&encode(&(&state, 7u64, &older.coordination)).unwrap()).unwrap();
-    assert_eq!((without_keys.state, without_keys.highest_member_id), (state, 7));
-
     let request = types::RequestId { client: 1, counter: 1 };
     let owner = "ann".to_owned();
     let grant = Command::Coordinate(vec![viewcore::coordination::Request::GrantTo { owner, request, ttl_ms: 5_000 }]);
@@ -275,12 +264,7 @@ async fn snapshots_contain_leases_and_older_ones_can_be_read() {
     assert_eq!(applied.leases().owner(types::LeaseId(1)), Some("ann"));
     let users = machine.watch_users().borrow().clone();
     assert!(users.get("ann").is_some());
-    let snapshot = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
-    // Version 0.2 decodes these fields, and refuses anything after them.
-    type Keys = BTreeMap<types::NodeId, types::DirectoryKey>;
-    type Added = (viewcore::Security, types::access::Users, BTreeMap<types::LeaseId, String>, types::FencingToken);
-    super::codec::decode::<(viewcore::ClusterState, u64, viewcore::Coordination, Keys, Added)>(&snapshot.snapshot)
-        .unwrap();
+    machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     drop(machine);
     let machine = StateMachine::open(Arc::new(DataDirectory::open(directory.path()).unwrap())).unwrap();
     assert_eq!(*machine.lock_table().read(), applied);
@@ -299,42 +283,4 @@ async fn an_older_snapshot_does_not_replace_a_newer_one() {
     older.build_snapshot().await.unwrap();
     let kept = machine.get_current_snapshot().await.unwrap().unwrap();
     assert_eq!(kept.meta.last_log_id, Some(log_id(1, 1, 6)));
-}
-
-/// P65 (groups). Guards against a setting that a snapshot forgets, and against one that version 0.5 would silently drop.
-#[test]
-fn a_snapshot_keeps_the_group_size() {
-    use super::codec::decode;
-    use super::snapshot_store::SnapshotContent;
-    use types::placement::GroupSize;
-
-    for (size, offset) in [(None, 0), (None, 9), (Some(GroupSize::Unlimited), 0), (Some(GroupSize::Nodes(8)), 9)] {
-        let mut state = viewcore::ClusterState::default();
-        (state.chosen_group_size, state.version_offset) = (size, offset);
-        let bytes = SnapshotContent::new(&state, 3, &viewcore::Coordination::default()).encode().unwrap();
-        assert_eq!(SnapshotContent::decode(&bytes).unwrap().restore().0, state);
-        let is_of_earlier_format =
-            decode::<SnapshotContent>(&bytes).is_ok() || decode::<(SnapshotContent, u64)>(&bytes).is_ok();
-        assert_eq!(is_of_earlier_format, size.is_none());
-    }
-}
-
-/// Guards against a member that forgets, with its log, where a lease has keys (P89), or that the replication was chosen.
-#[test]
-fn a_snapshot_keeps_what_level_0_8_has_added() {
-    use super::snapshot_store::SnapshotContent;
-    use types::{ClusterId, LeaseId, PartitionCount, PartitionId, ProtocolLevel, RequestId};
-    use viewcore::coordination::Request;
-    let (mut state, mut coordination) = (viewcore::ClusterState::default(), viewcore::Coordination::default());
-    let partition_count = PartitionCount::new(4).unwrap();
-    let bootstrap = viewcore::Bootstrap { cluster: ClusterId(7), partition_count, replication: 1, expected_nodes: 1 };
-    state.apply(&viewcore::Command::Bootstrap(bootstrap)).unwrap();
-    state.restore_level(ProtocolLevel::V0_8);
-    (state.is_replication_chosen, state.chosen_group_size) = (true, Some(types::placement::GroupSize::Nodes(8)));
-    let grant = |counter| Request::Grant { request: RequestId { client: 1, counter }, ttl_ms: 5_000 };
-    let places = vec![(LeaseId(1), PartitionId(2)), (LeaseId(2), PartitionId(3))];
-    let requests = [grant(1), grant(2), Request::PlaceKeys(places), Request::Revoke(LeaseId(2))];
-    state.coordinate(&mut coordination, &requests, &mut Default::default()).unwrap();
-    let bytes = SnapshotContent::new(&state, 3, &coordination).encode().unwrap();
-    assert_eq!(SnapshotContent::decode(&bytes).unwrap().restore(), (state, 3, coordination));
 }

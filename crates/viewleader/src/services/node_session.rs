@@ -483,7 +483,7 @@ impl Session {
                 let is_settled = is_known || self.group.read_barrier().await.is_ok();
                 let (tokens_issued, tokens_retired) = {
                     let table = self.group.lock_table().read();
-                    (table.locks().tokens_issued().0, table.retired_tokens().0)
+                    (table.locks().tokens_issued().0, table.locks().retired_tokens().0)
                 };
                 let (low_space, sickness, may_compact) = {
                     let findings = self.leader.findings.borrow();

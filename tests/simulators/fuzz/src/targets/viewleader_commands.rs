@@ -7,7 +7,7 @@ use types::{
     PartitionId, RequestId, Term,
 };
 use viewcore::coordination::{Claim, Request};
-use viewcore::{Bootstrap, Cause, Change, ClusterState, Command, Coordination, Registration, Security, Step};
+use viewcore::{Bootstrap, Cause, Change, ClusterState, Command, Coordination, Registration, Step};
 
 pub(super) const TARGET: Target = Target { name: "viewleader_commands", seeds, check };
 
@@ -92,16 +92,8 @@ pub(super) fn apply(mut state: ClusterState, mut coordination: Coordination, com
             command => state.apply(command),
         };
     }
-    // These have places of their own in a snapshot.
-    state.directory_keys.clear();
-    state.security = Security::default();
-    state.users = Default::default();
+    // A snapshot tells the level by its format.
     state.restore_level(types::ProtocolLevel::V0_7);
-    (state.version_offset, state.chosen_group_size, state.is_replication_chosen) = (0, None, false);
-    coordination.set_lease_owners(Default::default());
-    coordination.set_key_places(Default::default());
-    coordination.set_lease_ages(Default::default());
-    coordination.set_retired_tokens(FencingToken::default());
     let encoded = postcard::to_stdvec(&(&state, &coordination)).expect("any state can be encoded");
     assert_eq!(postcard::from_bytes(&encoded), Ok((state, coordination)));
 }

@@ -3,7 +3,7 @@
 use super::viewleader_commands::{apply, history};
 use crate::Target;
 use std::collections::BTreeSet;
-use viewcore::{ClusterState, Command, Coordination};
+use viewcore::{ClusterState, Command, Coordination, Snapshot};
 
 pub(super) const TARGET: Target = Target { name: "viewleader_snapshots", seeds, check };
 
@@ -16,16 +16,14 @@ fn seeds() -> Vec<Vec<u8>> {
             }
             command => state.apply(&command).expect("the history is valid"),
         };
-        postcard::to_stdvec(&(&state, &coordination)).expect("any state can be encoded")
+        let snapshot = Snapshot { state: state.clone(), highest_member_id: 3, coordination: coordination.clone() };
+        snapshot.encode().expect("any state can be encoded")
     };
     history().into_iter().map(snapshot).collect()
 }
 
 fn check(input: &[u8]) {
-    if let Ok((state, coordination)) = postcard::from_bytes::<(ClusterState, Coordination)>(input)
-        && state.check().is_ok()
-        && coordination.check().is_ok()
-    {
+    if let Ok(Snapshot { state, coordination, .. }) = Snapshot::decode(input) {
         apply(state, coordination, &history());
     }
 }
