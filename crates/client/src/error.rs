@@ -91,6 +91,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// The error for a request that one of the checks of its limits has refused.
+    pub(crate) fn invalid(why: impl std::fmt::Display) -> Error {
+        Error::Invalid(why.to_string())
+    }
+
     /// Whether the same call can be made again without the risk that it takes effect twice.
     pub fn is_safe_to_retry(&self) -> bool {
         !matches!(self, Error::Unknown { .. })

@@ -13,8 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use types::access::Action;
-use types::{Condition, Epoch, ErrorCode, NodeId, OperationResult, RequestId, Stamp, namespaces};
+use types::{Condition, Epoch, ErrorCode, NodeId, RequestId, Stamp, namespaces};
 use wire::requests::ClientOperation;
+use wire::retries::{AttemptOutcome, settles_lost_attempts};
 
 /// The pauses between attempts.
 const PAUSES: wire::Backoff = wire::Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
@@ -104,7 +105,7 @@ impl Dispatcher {
             self.node.attempt(principal, operation.clone(), deadline - Instant::now(), slot).await;
             let (Response { node, result }, memory) = response.await;
             let mut failure = match result {
-                Ok(answer) if may_be_done && !settles_earlier_attempts(&answer) => {
+                Ok(answer) if may_be_done && !settles_lost_attempts(&operation, attempt_outcome(&answer)) => {
                     let failure = Failure::new(Unknown, "the first attempt was not answered; read the key");
                     return Answered { node, result: Err(failure), memory };
                 }
@@ -191,14 +192,16 @@ fn restamp(operation: &mut ClientOperation, suggested: Stamp) -> bool {
     true
 }
 
-/// P29 (honest outcomes): if an attempt finds nothing to do, an earlier one may have done it, or may still arrive. But one
-/// whose grant or lease has ended would be refused as well. P71 (settled retries): and it would get the outcome that is logged.
-fn settles_earlier_attempts(answer: &Answer) -> bool {
+fn attempt_outcome(answer: &Answer) -> AttemptOutcome<'_> {
     match answer {
-        Answer::Written { .. } | Answer::Transacted { is_logged: true, .. } => true,
-        Answer::Fenced { .. } | Answer::LeaseEnded(_) => true,
-        Answer::Transacted { outcome, .. } => outcome.results.iter().any(OperationResult::has_changed),
-        _ => false,
+        Answer::Written { .. } => AttemptOutcome::Written,
+        Answer::Transacted { outcome, is_logged, .. } => AttemptOutcome::Transacted {
+            succeeded: outcome.succeeded,
+            results: &outcome.results,
+            is_logged: *is_logged,
+        },
+        Answer::Fenced { .. } | Answer::LeaseEnded(_) => AttemptOutcome::GrantEnded,
+        _ => AttemptOutcome::Unchanged,
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! - [`v1`]: the generated messages, clients and services
 //! - [`requests`], [`transactions`], [`ranges`] and [`watches`]: what clients ask storage nodes to do
+//! - [`retries`]: what a retry's answer proves about earlier attempts
 //! - [`operations`]: what operators send to the viewleaders
 //! - [`grant_questions`]: what storage nodes ask them about locks and leases
 //! - [`convert`]: views, nodes and log entries
@@ -45,6 +46,7 @@ pub mod pinger;
 pub mod ranges;
 pub mod requests;
 pub mod restore_locks;
+pub mod retries;
 pub mod routes;
 pub mod sender;
 pub mod timing;

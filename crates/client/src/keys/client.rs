@@ -1,21 +1,21 @@
 //! [`Client`]: reads and writes of single keys.
 
 use crate::error::Error;
+use crate::keys::answer::Answer;
+use crate::keys::connecting::{first_view, keep_credentials};
 use crate::keys::outcome::{DeleteOutcome, Found, PutOutcome, Route};
 use crate::keys::request_clock::RequestClock;
-use crate::keys::retry::{Answer, NO_MAP, RetriedRequest, TIMEOUT_MAX};
+use crate::keys::retry::{NO_MAP, RetriedRequest, TIMEOUT_MAX};
 use crate::keys::time_limit::TimeLimit;
 use crate::keys::turns::Turns;
 use crate::transport::leaders::Leaders;
 use crate::transport::node_streams::NodeStreams;
 use crate::transport::view_cache::ViewCache;
 use crate::transport::watch_streams::WatchStreams;
-use crate::transport::ways::ROUND_TRIP_MAX;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tls::Identity;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use types::{
@@ -37,57 +37,8 @@ impl Default for Options {
     }
 }
 
-/// How long a server may take to start, when a client and its server are started together.
-const SERVER_START_MAX: Duration = Duration::from_secs(1);
-/// A client that lives no longer than this, such as a single command, needs no new certificate.
-const SHORT_LIFE: Duration = Duration::from_secs(1);
-/// How often a client without encryption looks whether it has a certificate now.
-const ENCRYPTION_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A request whose time is up waits this much longer for a better message, if the cluster is not ready.
 const COUNTS_MAX: Duration = Duration::from_secs(1);
-/// The pause before the viewleaders are asked again.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
-
-/// Waits for a cluster that is just being created, or that elects a leader.
-async fn first_view(leaders: &Leaders, timeout: Duration) -> Result<View, Error> {
-    let started = Instant::now();
-    let why = format!("no answer within {} s", timeout.as_secs_f64());
-    let mut answer = Err(Error::NoViewleader { addresses: leaders.addresses(), why });
-    loop {
-        let left = timeout.saturating_sub(started.elapsed());
-        // An attempt that the timeout cuts short says less than the one before it.
-        answer = tokio::time::timeout(left, leaders.view()).await.unwrap_or(answer);
-        let ways = leaders.ways();
-        let patience = match &answer {
-            Err(Error::ViewleaderUnavailable { .. }) => timeout,
-            // The servers may be so far away that the first attempts only measure the distance.
-            Err(Error::NoViewleader { .. }) if ways.has_met_silence() => {
-                timeout.min(ways.stretch(SERVER_START_MAX + ROUND_TRIP_MAX))
-            }
-            Err(Error::NoViewleader { .. }) => timeout.min(SERVER_START_MAX),
-            _ => return answer,
-        };
-        if started.elapsed() + RETRY_PAUSE >= patience {
-            return answer;
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
-}
-
-/// Long-running clients of an encrypted cluster get new certificates in time, and follow a change of its authority.
-async fn keep_credentials(leaders: Leaders) {
-    let connector = leaders.relaying_connector();
-    // Clients of a running cluster get certificates when it is moved to TLS.
-    while !connector.credentials.are_installed() {
-        tokio::time::sleep(ENCRYPTION_CHECK_EVERY).await;
-    }
-    let identity = connector.credentials.certificate().and_then(|certificate| certificate.identity);
-    // Servers that are clients of others get their certificates elsewhere. Without a certificate, the client has a token.
-    if matches!(identity, Some(Identity::User(_)) | None) {
-        tokio::time::sleep(SHORT_LIFE).await;
-        match wire::credentials::keep_valid(&connector, leaders.sender(), || leaders.viewleaders(), |_| {}).await {}
-    }
-}
 
 /// A client of one cluster. Cheap to clone; clones share the view and the connections.
 #[derive(Clone, Debug)]
@@ -150,8 +101,13 @@ impl Client {
             watch_streams: WatchStreams::default(),
             _view_tasks: view_tasks,
         };
-        let (inner, limit) = (Arc::new(inner), TimeLimit::EachRequest);
-        Ok(Client { inner, hides_namespaces: false, fence: None, belongs_to_tx: false, limit })
+        Ok(Client {
+            inner: Arc::new(inner),
+            hides_namespaces: false,
+            fence: None,
+            belongs_to_tx: false,
+            limit: TimeLimit::EachRequest,
+        })
     }
 
     /// A client whose scans, counts, watches and deletes of prefixes leave out the keys of
@@ -177,9 +133,9 @@ impl Client {
     /// [`Error::Invalid`], [`Error::NotBootstrapped`], [`Error::NotDone`].
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Found>, Error> {
         let key = key.into();
-        check_key(&key).map_err(|error| Error::Invalid(error.to_string()))?;
+        check_key(&key).map_err(Error::invalid)?;
         if let Some(fence) = self.fence_of_read(None) {
-            return Ok(Box::pin(self.read_together_fenced(&[key], Some(fence))).await?.pop().flatten());
+            return Box::pin(self.read_with_fence(key, fence)).await;
         }
         match self.request(ClientOperation::Get(key)).await? {
             Answer::Found(found) => Ok(Some(found)),
@@ -233,7 +189,7 @@ impl Client {
         if ttl_ms == 0 {
             return Err(Error::Invalid("the TTL must be at least one millisecond".to_owned()));
         }
-        wire::requests::check_ttl(ttl_ms).map_err(|error| Error::Invalid(error.to_string()))?;
+        wire::requests::check_ttl(ttl_ms).map_err(Error::invalid)?;
         let kind = MutationKind::PutExpiring { value: value.into(), lifetime: Lifetime::Milliseconds(ttl_ms) };
         self.put_kind(key.into(), kind, condition, fence).await
     }
@@ -264,7 +220,9 @@ impl Client {
         condition: Condition,
         fence: Option<Fence>,
     ) -> Result<PutOutcome, Error> {
-        check_value(kind.value().map_or(&[], |value| value)).map_err(|error| Error::Invalid(error.to_string()))?;
+        if let Some(value) = kind.value() {
+            check_value(value).map_err(Error::invalid)?;
+        }
         match self.mutate(key, kind, condition, fence).await? {
             Answer::Written(written) => Ok(PutOutcome::Done(written)),
             Answer::ConditionFailed(version) => Ok(PutOutcome::ConditionFailed(version)),
@@ -310,7 +268,7 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`]; [`Error::NotDone`] with [`ErrorCode::NotBootstrapped`] before partitions are assigned.
     pub fn route(&self, key: &[u8]) -> Result<Route, Error> {
-        check_key(key).map_err(|error| Error::Invalid(error.to_string()))?;
+        check_key(key).map_err(Error::invalid)?;
         let view = self.view();
         let partition = view.partition_of(key);
         let no_map = || Error::NotDone { code: ErrorCode::NotBootstrapped, message: NO_MAP.to_owned() };
@@ -335,7 +293,7 @@ impl Client {
         condition: Condition,
         fence: Option<Fence>,
     ) -> Result<Answer, Error> {
-        check_key(&key).map_err(|error| Error::Invalid(error.to_string()))?;
+        check_key(&key).map_err(Error::invalid)?;
         let fence = self.fence_of_write(fence);
         let token = fence.as_ref().map_or(FencingToken(0), |fence| fence.token);
         let (id, stamp) = self.new_request_id();
@@ -362,7 +320,7 @@ impl Client {
         }
     }
 
-    /// All clones have the same.
+    /// The random number that names this client and its clones.
     pub(crate) fn id(&self) -> u64 {
         self.inner.id
     }
@@ -390,7 +348,7 @@ impl Client {
         (RequestId { client: self.inner.id, counter }, self.inner.clock.stamp())
     }
 
-    /// As in its [`Options`].
+    /// The timeout from its [`Options`].
     pub fn timeout(&self) -> Duration {
         self.inner.options.timeout
     }
@@ -399,18 +357,21 @@ impl Client {
     pub(crate) async fn request(&self, operation: ClientOperation) -> Result<Answer, Error> {
         self.check_outside_function()?;
         let inner = &self.inner;
-        let limit = (inner.options.timeout, &self.limit);
-        let outcome = RetriedRequest::new(&inner.views, operation, limit, &inner.clock).run().await;
+        let timeout = inner.options.timeout;
+        let outcome = RetriedRequest::new(&inner.views, operation, timeout, &self.limit, &inner.clock).run().await;
         match outcome {
             Err(Error::NotDone { code: ErrorCode::NotBootstrapped, message }) => {
-                // The viewleaders know how many storage nodes are missing.
-                let counts = tokio::time::timeout(COUNTS_MAX, Box::pin(inner.leaders.registered_and_expected())).await;
-                Err(match counts {
-                    Ok(Some((registered, expected))) => Error::NotBootstrapped { registered, expected },
-                    _ => Error::NotDone { code: ErrorCode::NotBootstrapped, message },
-                })
+                Err(Box::pin(self.not_bootstrapped(message)).await)
             }
             outcome => outcome,
+        }
+    }
+
+    /// The error for a cluster without a partition map. The viewleaders know how many storage nodes are missing.
+    async fn not_bootstrapped(&self, message: String) -> Error {
+        match tokio::time::timeout(COUNTS_MAX, self.inner.leaders.registered_and_expected()).await {
+            Ok(Some((registered, expected))) => Error::NotBootstrapped { registered, expected },
+            Ok(None) | Err(_) => Error::NotDone { code: ErrorCode::NotBootstrapped, message },
         }
     }
 }

@@ -4,9 +4,12 @@ use crate::keys::client::Client;
 use std::sync::Arc;
 use types::{Fence, ProtocolLevel};
 
-/// A fence that holds while both do. Servers of version 0.7 check only `main`.
+/// A fence that holds while both do. Until the protocol level has risen, servers may check only `main`.
 pub(crate) fn both(main: Fence, other: Option<&Fence>) -> Fence {
-    other.into_iter().fold(main, Fence::and)
+    match other {
+        Some(other) => main.and(other),
+        None => main,
+    }
 }
 
 impl Client {
@@ -22,15 +25,19 @@ impl Client {
         client
     }
 
-    /// `given` is the fence that the call names.
+    /// The fence that a write carries: the one that its call has `given`, together with the client's own.
     pub(crate) fn fence_of_write(&self, given: Option<Fence>) -> Option<Fence> {
         let own = self.fence.as_deref();
-        given.map(|given| both(given, own)).or_else(|| own.cloned())
+        match given {
+            Some(given) => Some(both(given, own)),
+            None => own.cloned(),
+        }
     }
 
-    /// Where fences are exact, no former holder's write can follow a read, so the read needs no fence.
+    /// The fence that a read carries. The client's own fence is not needed where fences are exact (P86), because no former holder's
+    /// write can follow the read.
     pub(crate) fn fence_of_read(&self, given: Option<Fence>) -> Option<Fence> {
-        let is_needed = given.is_some() || (self.fence.is_some() && self.view().level < ProtocolLevel::V0_8);
-        if is_needed { self.fence_of_write(given) } else { None }
+        let needs_own_fence = self.fence.is_some() && self.view().level < ProtocolLevel::V0_8;
+        if given.is_some() || needs_own_fence { self.fence_of_write(given) } else { None }
     }
 }

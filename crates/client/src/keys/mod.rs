@@ -1,9 +1,12 @@
 //! Reads, writes, transactions, lists, scans and watches. Begin with [`client`]; [`retry`] decides what the caller is told.
 
+mod answer;
 pub(crate) mod client;
+mod connecting;
 mod fences;
 pub(crate) mod functions;
 mod heads;
+mod joint_reads;
 pub(crate) mod list;
 pub(crate) mod outcome;
 mod prefixes;

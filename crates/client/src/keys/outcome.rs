@@ -42,12 +42,6 @@ pub struct Transacted {
     pub node: NodeId,
 }
 
-impl Transacted {
-    pub(crate) fn has_changed_something(&self) -> bool {
-        self.results.iter().any(OperationResult::has_changed)
-    }
-}
-
 /// One key of a read that covers several keys. If two reads return equal values, and the second began after the first
 /// was answered, the key did not change in between.
 #[derive(Clone, PartialEq, Eq, Debug)]

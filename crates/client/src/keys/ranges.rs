@@ -1,8 +1,8 @@
 //! P74 (one request for each node): reads a page of each of many partitions.
 
 use crate::error::Error;
+use crate::keys::answer::Answer;
 use crate::keys::client::Client;
-use crate::keys::retry::Answer;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;

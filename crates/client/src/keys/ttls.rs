@@ -39,7 +39,7 @@ impl Client {
     /// As [`Client::get`].
     pub async fn ttl(&self, key: impl Into<Bytes>) -> Result<Option<Ttl>, Error> {
         let key = key.into();
-        check_key(&key).map_err(|error| Error::Invalid(error.to_string()))?;
+        check_key(&key).map_err(Error::invalid)?;
         // A page tells the time that is left, so the clock of this machine doesn't matter.
         let query = PageQuery {
             kind: RecordKind::User,
@@ -60,7 +60,11 @@ impl Client {
     /// As [`Client::transact`].
     pub async fn set_ttl(&self, key: impl Into<Bytes>, ttl: Option<Duration>) -> Result<bool, Error> {
         let key = key.into();
-        let edit = ttl.map_or(Edit::Persist, |ttl| Edit::Expire { lifetime: ttl.into(), only: OnlyIf::Always });
+        let edit = match ttl {
+            Some(ttl) => Edit::Expire { lifetime: ttl.into(), only: OnlyIf::Always },
+            None => Edit::Persist,
+        };
+        // The first step tells whether the key exists. The edit's result can't: it is also skipped if there is no TTL to remove.
         let then = vec![
             TransactionOperation::Inspect { key: key.clone(), value: Excerpt::Nothing },
             TransactionOperation::Edit { key, condition: Condition::None, edit },

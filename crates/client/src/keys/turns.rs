@@ -15,6 +15,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// How long a key stays contended after a conflict, or after a write that others have waited for.
 const CONTENDED_FOR: Duration = Duration::from_secs(2);
+/// How often, in the time of one turn, a waiter looks for turns that have lapsed.
+const LOOKS_PER_TURN: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Turns(Mutex<Table>);
@@ -22,15 +24,22 @@ pub(crate) struct Turns(Mutex<Table>);
 #[derive(Debug, Default)]
 struct Table {
     last_ticket: u64,
-    /// Until when.
+    /// Until when each key is contended.
     contended: HashMap<Bytes, Instant>,
     /// The size at which `contended` is pruned.
     prunes_at: usize,
-    /// By ticket: the keys, and when the turn lapses.
-    holders: BTreeMap<u64, (Vec<Bytes>, Instant)>,
+    /// The current turns, by ticket.
+    holders: BTreeMap<u64, Turn>,
+    /// The keys of all current turns.
     held: HashSet<Bytes>,
     /// By ticket, so the oldest first.
     waiting: BTreeMap<u64, Waiter>,
+}
+
+#[derive(Debug)]
+struct Turn {
+    keys: Vec<Bytes>,
+    lapses_at: Instant,
 }
 
 #[derive(Debug)]
@@ -41,45 +50,82 @@ struct Waiter {
 }
 
 impl Table {
-    fn release(&mut self, ticket: u64) -> bool {
-        let keys = self.holders.remove(&ticket).map(|(keys, _)| keys);
-        keys.iter().flatten().for_each(|key| drop(self.held.take(key)));
-        self.waiting.remove(&ticket).is_some() || keys.is_some()
+    fn next_ticket(&mut self) -> u64 {
+        self.last_ticket += 1;
+        self.last_ticket
     }
 
+    /// Whether the ticket's turn includes all these keys.
+    fn holds_all(&self, ticket: u64, keys: &[Bytes]) -> bool {
+        let Some(turn) = self.holders.get(&ticket) else { return keys.is_empty() };
+        let own: HashSet<&Bytes> = turn.keys.iter().collect();
+        keys.iter().all(|key| own.contains(key))
+    }
+
+    /// Ends the ticket's turn or wait. Returns whether it had either.
+    fn release(&mut self, ticket: u64) -> bool {
+        let was_waiting = self.waiting.remove(&ticket).is_some();
+        let Some(turn) = self.holders.remove(&ticket) else { return was_waiting };
+        for key in &turn.keys {
+            self.held.remove(key);
+        }
+        true
+    }
+
+    /// Gives a turn to each waiter whose keys are free, the oldest first.
     fn grant(&mut self) {
-        let mut reserved: Option<HashSet<Bytes>> = None;
-        let held = &mut self.held;
-        let granted = self.waiting.extract_if(.., |_, Waiter { keys, .. }| {
-            let is_taken = |key| held.contains(key) || reserved.as_ref().is_some_and(|reserved| reserved.contains(key));
-            let is_free = !keys.iter().any(is_taken);
-            match is_free {
-                true => held.extend(keys.iter().cloned()),
-                false => drop(reserved.get_or_insert_with(|| keys.iter().cloned().collect())),
-            }
-            is_free
-        });
-        for (ticket, Waiter { keys, lasts, granted }) in granted {
-            self.holders.insert(ticket, (keys, Instant::now() + lasts));
+        for ticket in self.hold_free_keys() {
+            let Some(Waiter { keys, lasts, granted }) = self.waiting.remove(&ticket) else { continue };
+            self.holders.insert(ticket, Turn { keys, lapses_at: Instant::now() + lasts });
             // If its call was cancelled, the turn is released or lapses.
             let _cancelled = granted.send(());
         }
     }
 
-    fn end_lapsed(&mut self) {
-        let now = Instant::now();
-        let lapsed: Vec<u64> = self.holders.iter().filter(|(_, (_, end))| *end <= now).map(|(id, _)| *id).collect();
-        if lapsed.into_iter().fold(false, |_, ticket| self.release(ticket)) {
-            self.grant();
+    /// Marks the keys of the waiters that can have a turn now as held, and returns their tickets.
+    fn hold_free_keys(&mut self) -> Vec<u64> {
+        let mut tickets = Vec::new();
+        // The keys of the oldest waiter that must go on waiting. No waiter has an empty list of keys.
+        let mut reserved = HashSet::new();
+        for (ticket, Waiter { keys, .. }) in &self.waiting {
+            let is_free = keys.iter().all(|key| !self.held.contains(key) && !reserved.contains(key));
+            if is_free {
+                self.held.extend(keys.iter().cloned());
+                tickets.push(*ticket);
+            } else if reserved.is_empty() {
+                reserved.extend(keys);
+            }
         }
+        tickets
     }
 
+    fn end_lapsed(&mut self) {
+        let now = Instant::now();
+        let lapsed: Vec<u64> =
+            self.holders.iter().filter(|(_, turn)| turn.lapses_at <= now).map(|(ticket, _)| *ticket).collect();
+        if lapsed.is_empty() {
+            return;
+        }
+        for ticket in lapsed {
+            self.release(ticket);
+        }
+        self.grant();
+    }
+
+    /// Those of the keys that are contended now.
     fn contended<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Vec<Bytes> {
         if self.contended.is_empty() {
             return Vec::new();
         }
         let now = Instant::now();
         keys.filter(|key| self.contended.get(*key).is_some_and(|until| now < *until)).cloned().collect()
+    }
+}
+
+impl Turns {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        // Nothing that runs under the lock can panic halfway.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -96,49 +142,49 @@ pub(crate) struct Ticket {
 
 impl Ticket {
     pub(crate) fn new(turns: Arc<Turns>, lasts: Duration, deadline: Instant) -> Ticket {
-        let mut ticket = Ticket { turns, number: 0, lasts, deadline };
-        ticket.number = {
-            let mut table = ticket.table();
-            table.last_ticket += 1;
-            table.last_ticket
-        };
-        ticket
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        // Nothing that runs under the lock can panic halfway.
-        self.turns.0.lock().unwrap_or_else(PoisonError::into_inner)
+        let number = turns.table().next_ticket();
+        Ticket { turns, number, lasts, deadline }
     }
 
     pub(crate) fn has_turn(&self) -> bool {
-        self.table().holders.contains_key(&self.number)
+        self.turns.table().holders.contains_key(&self.number)
     }
 
     /// Waits for a turn at the contended ones among these keys, unless it has that already.
     pub(crate) async fn take_turn<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
-        let (granted, mut turn) = oneshot::channel();
-        {
-            let mut table = self.table();
-            let keys = table.contended(keys);
-            let own: HashSet<_> = table.holders.get(&self.number).into_iter().flat_map(|(keys, _)| keys).collect();
-            if keys.iter().all(|key| own.contains(key)) {
+        let Some(mut granted) = self.join_queue(keys) else { return };
+        loop {
+            // No task watches the turns, so the waiters end those that have lapsed.
+            let next_look = Instant::now() + self.lasts / LOOKS_PER_TURN;
+            if timeout_at(next_look.min(self.deadline), &mut granted).await.is_ok() {
                 return;
             }
-            table.release(self.number);
-            table.waiting.insert(self.number, Waiter { keys, lasts: self.lasts, granted });
-            table.grant();
-        }
-        while timeout_at(self.deadline.min(Instant::now() + self.lasts / 4), &mut turn).await.is_err() {
             if Instant::now() >= self.deadline {
-                return self.release();
+                self.release();
+                return;
             }
-            self.table().end_lapsed();
+            self.turns.table().end_lapsed();
         }
+    }
+
+    /// Gives up the present turn, and queues for the contended keys. Returns `None` if the ticket holds them all already.
+    fn join_queue<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Option<oneshot::Receiver<()>> {
+        let mut table = self.turns.table();
+        let keys = table.contended(keys);
+        if table.holds_all(self.number, &keys) {
+            return None;
+        }
+        let (granted, receiver) = oneshot::channel();
+        table.release(self.number);
+        table.waiting.insert(self.number, Waiter { keys, lasts: self.lasts, granted });
+        table.grant();
+        Some(receiver)
     }
 
     /// These keys have cost the transaction an attempt.
     pub(crate) fn note_conflict<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
-        let (mut table, now) = (self.table(), Instant::now());
+        let mut table = self.turns.table();
+        let now = Instant::now();
         // A copy, because a key may keep the whole message that it arrived in.
         table.contended.extend(keys.map(|key| (Bytes::copy_from_slice(key), now + CONTENDED_FOR)));
         if table.contended.len() > table.prunes_at {
@@ -147,18 +193,23 @@ impl Ticket {
         }
     }
 
-    /// The transaction has changed these keys. If others wait, they would have lost an attempt.
+    /// The transaction has changed these keys. If others wait, they would have lost an attempt, so the keys stay contended.
     pub(crate) fn note_success<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
-        let mut table = self.table();
-        if !table.waiting.is_empty() {
-            let until = Instant::now() + CONTENDED_FOR;
-            keys.for_each(|key| table.contended.get_mut(key).into_iter().for_each(|end| *end = until));
+        let mut table = self.turns.table();
+        if table.waiting.is_empty() {
+            return;
+        }
+        let prolonged = Instant::now() + CONTENDED_FOR;
+        for key in keys {
+            if let Some(until) = table.contended.get_mut(key) {
+                *until = prolonged;
+            }
         }
     }
 
     /// Ends the turn, or the wait for it.
     pub(crate) fn release(&self) {
-        let mut table = self.table();
+        let mut table = self.turns.table();
         if table.release(self.number) {
             table.grant();
         }

@@ -1,25 +1,26 @@
 //! The loop around a transaction's function: when it runs again, and when it gives up.
 
-use super::tx::{Run, Tx};
+use super::run::{Run, unchanged};
+use super::tx::Tx;
 use crate::error::Error;
 use crate::keys::client::Client;
 use crate::keys::outcome::{Found, Transacted};
-use crate::keys::transaction::all_or_nothing;
 use crate::keys::turns::Ticket;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{Condition, ErrorCode, ListedRange, Stamp, Transaction, TransactionOperation};
+use types::{ErrorCode, ListedRange, OnFailure, Stamp, Transaction, TransactionOperation};
 
 /// How long the client's other transactions wait for one that has its turn, if the cluster is near.
 const TURN_MAX: Duration = Duration::from_millis(250);
 /// P25 (prepare and vote): attempts keep the first timestamp for this long, so a transaction that has lost gains priority.
 /// P28 (request IDs) leaves the rest of its minute to their retries.
 const SAME_STAMP_MAX: Duration = Duration::from_secs(5);
-/// After losing against another client, a transaction pauses for a random part of a few attempts' time, but of this at most.
+/// The longest pause after losing against another client.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The pause grows by the time of one attempt with each failure, up to this many.
 const PAUSE_ATTEMPTS_MAX: u32 = 4;
 
 /// The attempts at one transaction. It is for programs that must call the function themselves, such as bindings to other
@@ -36,12 +37,14 @@ pub struct Attempts {
 impl Attempts {
     /// The client's timeout counts from now.
     pub fn new(client: &Client) -> Attempts {
-        let (began, lasts) = (Instant::now(), client.leaders().ways().stretch(TURN_MAX));
-        let ticket = Arc::new(Ticket::new(client.turns().clone(), lasts, began + client.timeout()));
-        Attempts { client: client.clone(), ticket, began, first_stamp: client.new_request_id().1, failures: 0 }
+        let began = Instant::now();
+        let turn_lasts = client.leaders().ways().stretch(TURN_MAX);
+        let ticket = Arc::new(Ticket::new(client.turns().clone(), turn_lasts, began + client.timeout()));
+        let (_, first_stamp) = client.new_request_id();
+        Attempts { client: client.clone(), ticket, began, first_stamp, failures: 0 }
     }
 
-    /// For the next run of the function.
+    /// Returns the argument for the next run of the function.
     pub fn begin(&self) -> Tx {
         Tx::new(self.client.clone(), self.ticket.clone())
     }
@@ -54,7 +57,7 @@ impl Attempts {
         self.finish(tx.end()?).await
     }
 
-    /// For a run that has failed, perhaps because it has seen values that never existed together. Writes nothing, and returns
+    /// Ends a run that has failed, perhaps because it has seen values that never existed together. Writes nothing, and returns
     /// false if the function has to run again.
     ///
     /// # Errors
@@ -66,11 +69,14 @@ impl Attempts {
     }
 
     async fn finish(&mut self, run: Run) -> Result<bool, Error> {
-        let is_done = match run.needs_no_commit() {
-            true => Ok(true),
-            false => Box::pin(self.try_commit(run.transaction(), run.ranges)).await.map(|outcome| outcome.is_some()),
+        let is_done = if run.needs_no_commit() {
+            Ok(true)
+        } else {
+            let committed = Box::pin(self.try_commit(run.transaction(), run.ranges)).await;
+            committed.map(|outcome| outcome.is_some())
         };
-        if is_done != Ok(false) {
+        let runs_again = is_done == Ok(false);
+        if !runs_again {
             self.ticket.release();
         }
         is_done
@@ -82,41 +88,67 @@ impl Attempts {
         transaction: Transaction,
         ranges: Vec<ListedRange>,
     ) -> Result<Option<Transacted>, Error> {
-        let keys = transaction.conditions.iter().map(|(key, _)| key);
-        let read: BTreeSet<Bytes> = keys.chain(ranges.iter().map(|listed| &listed.range.prefix)).cloned().collect();
+        let read = keys_read(&transaction, &ranges);
         // A key that all transactions only read must not make them queue.
-        let written = || transaction.then.iter().filter(|step| step.writes()).map(TransactionOperation::key);
-        let changed_ranges = ranges.iter().filter(|listed| written().any(|key| listed.range.contains(key)));
-        let changed: Vec<Bytes> = written()
-            .filter(|key| read.contains(*key))
-            .chain(changed_ranges.map(|it| &it.range.prefix))
-            .cloned()
-            .collect();
-
-        let on_failure = all_or_nothing(&transaction);
+        let changed = keys_read_and_changed(&transaction, &ranges, &read);
         let had_turn = self.ticket.has_turn();
         self.ticket.take_turn(read.iter()).await;
-        let (sent, stamp) = (Instant::now(), Some(self.first_stamp).filter(|_| self.began.elapsed() < SAME_STAMP_MAX));
-        let outcome = self.client.execute(transaction, on_failure, ranges, stamp).await?;
+
+        let stamp = (self.began.elapsed() < SAME_STAMP_MAX).then_some(self.first_stamp);
+        let sent = Instant::now();
+        let outcome = self.client.execute(transaction, OnFailure::Cancel, ranges, stamp).await?;
         if outcome.succeeded {
             self.ticket.note_success(changed.iter());
             return Ok(Some(outcome));
         }
+
         self.failures += 1;
         self.ticket.note_conflict(changed.iter());
-        // In its turn, it has lost against another client.
-        let pauses = had_turn || changed.is_empty();
-        let pause = (sent.elapsed() * self.failures.min(PAUSE_ATTEMPTS_MAX) * u32::from(pauses)).min(PAUSE_MAX);
-        if self.began.elapsed() + pause >= self.client.timeout() {
-            let message = format!("other writes changed the keys during each of {} attempts", self.failures);
-            return Err(Error::NotDone { code: ErrorCode::Conflict, message });
-        }
-        if pauses {
-            tokio::time::sleep(pause.mul_f64(self.client.views().random())).await;
+        // A transaction that loses in its turn has lost against another client. Only a pause helps against that.
+        let turn_may_help = !had_turn && !changed.is_empty();
+        if turn_may_help {
+            self.check_time_left(Duration::ZERO)?;
+        } else {
+            self.pause(sent.elapsed()).await?;
         }
         self.ticket.take_turn(read.iter()).await;
         Ok(None)
     }
+
+    /// Sleeps for a random part of a few attempts' time.
+    async fn pause(&self, attempt_time: Duration) -> Result<(), Error> {
+        let longest = PAUSE_MAX.min(attempt_time * self.failures.min(PAUSE_ATTEMPTS_MAX));
+        self.check_time_left(longest)?;
+        tokio::time::sleep(longest.mul_f64(self.client.views().random())).await;
+        Ok(())
+    }
+
+    fn check_time_left(&self, needed: Duration) -> Result<(), Error> {
+        if self.began.elapsed() + needed >= self.client.timeout() {
+            let message = format!("other writes changed the keys during each of {} attempts", self.failures);
+            return Err(Error::NotDone { code: ErrorCode::Conflict, message });
+        }
+        Ok(())
+    }
+}
+
+/// The keys on which a transaction depends. For turns, a range counts as one key: its prefix.
+fn keys_read(transaction: &Transaction, ranges: &[ListedRange]) -> BTreeSet<Bytes> {
+    let keys = transaction.conditions.iter().map(|(key, _)| key);
+    let prefixes = ranges.iter().map(|listed| &listed.range.prefix);
+    keys.chain(prefixes).cloned().collect()
+}
+
+/// The keys of `read` that the transaction writes, and the prefixes of the ranges into which it writes.
+fn keys_read_and_changed(transaction: &Transaction, ranges: &[ListedRange], read: &BTreeSet<Bytes>) -> Vec<Bytes> {
+    let written = transaction.then.iter().filter(|step| step.writes()).map(TransactionOperation::key);
+    let mut changed: Vec<Bytes> = written.clone().filter(|key| read.contains(*key)).cloned().collect();
+    for ListedRange { range, .. } in ranges {
+        if written.clone().any(|key| range.contains(key)) {
+            changed.push(range.prefix.clone());
+        }
+    }
+    changed
 }
 
 impl Drop for Attempts {
@@ -184,11 +216,8 @@ impl Client {
         loop {
             let found = self.read_together(keys).await?;
             let Some(then) = compute(&found) else { return Ok(None) };
-            let unchanged = |found: &Option<Found>| match found {
-                Some(found) => Condition::Version(found.version),
-                None => Condition::Absent,
-            };
-            let conditions = keys.iter().cloned().zip(found.iter().map(unchanged)).collect();
+            let versions = found.iter().map(|found| found.as_ref().map(|found| found.version));
+            let conditions = keys.iter().cloned().zip(versions.map(unchanged)).collect();
             let transaction = Transaction { conditions, then, ..Transaction::default() };
             if let Some(outcome) = Box::pin(attempts.try_commit(transaction, Vec::new())).await? {
                 return Ok(Some(outcome));
