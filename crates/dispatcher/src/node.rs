@@ -53,8 +53,6 @@ pub struct KeyCount {
 #[derive(Clone, Copy, Debug)]
 pub struct Peer {
     pub node: NodeId,
-    /// It runs release 0.2 or older, and takes only small transactions.
-    pub is_older: bool,
     pub redis_port: Option<u16>,
 }
 

@@ -7,7 +7,7 @@ use crate::reply::{ErrorKind, Reply};
 use crate::scripts::{self, Work};
 use crate::steps::REPLY_TOO_LARGE;
 use crate::watched_keys::{Conditions, WatchedKeys};
-use types::limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_READ_BYTES_MAX};
+use types::limits::{TRANSACTION_KEYS_MAX, TRANSACTION_READ_BYTES_MAX};
 use types::{Excerpt, OperationResult, TransactionOperation};
 
 /// Carries out a single command.
@@ -30,8 +30,8 @@ pub(crate) async fn run(gateway: &Gateway, plan: Plan) -> Result<Answer, Reply> 
         return Ok(Answer { reply: results.map_or(Reply::Integer(0), reply), memory });
     }
     let (mut results, mut memory, mut bytes) = (Vec::with_capacity(steps.len()), Vec::new(), 0);
-    let parts = match is_divisible && steps.len() > SMALL_TRANSACTION_KEYS_MAX {
-        true => steps.chunks(gateway.keys_max()).map(<[_]>::to_vec).collect(),
+    let parts = match is_divisible && steps.len() > TRANSACTION_KEYS_MAX {
+        true => steps.chunks(TRANSACTION_KEYS_MAX).map(<[_]>::to_vec).collect(),
         false => vec![steps],
     };
     for part in parts {

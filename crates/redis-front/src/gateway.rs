@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use types::access::Action;
-use types::limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_KEYS_MAX};
 use types::{ErrorCode, PartitionCount, PartitionId};
 
 /// A single command is answered within this time. The shortest timeout of a library is 2 seconds.
@@ -97,12 +96,6 @@ impl Gateway {
 
     pub(crate) fn peers(&self) -> Vec<dispatcher::Peer> {
         self.dispatcher.node.peers()
-    }
-
-    /// The most keys that every node takes in a transaction.
-    pub(crate) fn keys_max(&self) -> usize {
-        let has_older_node = self.peers().iter().any(|peer| peer.is_older);
-        if has_older_node { SMALL_TRANSACTION_KEYS_MAX } else { TRANSACTION_KEYS_MAX }
     }
 
     /// # Errors

@@ -81,8 +81,6 @@ pub enum Body {
         arrived: u64,
         /// The highest [`Chunk::asked`] that I have seen.
         asked: u64,
-        /// P60 (moves end): I accept chunks with deletions and a later start. Release 0.5 doesn't.
-        takes_changes: bool,
     },
     /// P17 (confirmed reads), from the primary: have you promised a later term than mine?
     Confirm {
@@ -109,7 +107,7 @@ pub enum Body {
     },
 }
 
-/// How often the replicas of a node have changed what they would answer to [`Body::Confirm`]. 0: the node does not count.
+/// How often the replicas of a node have changed what they would answer to [`Body::Confirm`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct PromiseCount(pub u64);
 

@@ -48,7 +48,7 @@ impl Incoming {
 }
 
 fn chunk_taken(snapshot: SnapshotId, next: u64, arrived: u64, asked: u64) -> Body {
-    Body::ChunkTaken { snapshot, next, arrived, asked, takes_changes: true }
+    Body::ChunkTaken { snapshot, next, arrived, asked }
 }
 
 impl SnapshotReceiver {

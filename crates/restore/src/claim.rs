@@ -90,7 +90,7 @@ impl Restore<'_> {
     ) -> Result<T, Error> {
         let lock = match self.store.lock_for_restore(prefix, self.source.id().into(), LEASE_TTL).await {
             Ok(lock) => lock,
-            // Keys can be written without viewleaders. And those of version 0.6 grant the lock only with the permission `lock`.
+            // Keys can be written without viewleaders.
             Err(error) => {
                 self.operator
                     .note(&format!("warning: without a lock, another restore of these keys is not refused: {error}"));

@@ -13,7 +13,7 @@ pub struct PublicKeys(Vec<String>);
 
 impl PublicKeys {
     pub(crate) fn new(users: &Users, is_encrypted: bool) -> PublicKeys {
-        let anonymous = if is_encrypted { Caller::Stranger } else { Caller::Unsecured };
+        let anonymous = if is_encrypted { Caller::Anonymous } else { Caller::Unsecured };
         PublicKeys(match Identity::of(users, &anonymous, None) {
             Identity::Unlimited => vec![String::new()],
             Identity::User(anyone) => {

@@ -59,14 +59,7 @@ impl<'a> Journal<'a> {
 
     /// Reports before `work` begins, and then until it ends.
     pub(crate) async fn during<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        match self.restore.store.report(self.task()).await {
-            Err(client::Error::NotAServer { .. }) => {
-                let warning = "the viewleaders are of an earlier version: an interrupted restore can't be continued";
-                self.restore.operator.note(warning);
-                return work.await;
-            }
-            reported => reported?,
-        }
+        self.restore.store.report(self.task()).await?;
         tokio::select! {
             biased;
             outcome = work => outcome,
@@ -89,8 +82,6 @@ impl<'a> Journal<'a> {
             Ok(()) => {}
             // The restored users have locked this command out. The viewleaders ended the task when they added those users.
             Err(client::Error::NotDone { code: types::ErrorCode::Refused, .. }) => {}
-            // Viewleaders of an earlier version have no tasks.
-            Err(client::Error::NotAServer { .. }) => {}
             Err(error) if is_complete => {
                 let advice = "if dhtctl status calls it unfinished, run: dhtctl restore --give-up";
                 self.restore.operator.note(&format!("the restore is complete, but can't say so: {error}; {advice}"));

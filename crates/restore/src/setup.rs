@@ -90,13 +90,10 @@ impl User {
 impl Setup {
     /// # Errors
     /// If the cluster doesn't answer, or refuses.
-    pub async fn of_cluster(store: &Store, operator: &dyn Operator) -> Result<Setup, client::Error> {
+    pub async fn of_cluster(store: &Store) -> Result<Setup, client::Error> {
         let tenants = store.get(types::namespaces::AUTHORITY.into()).await?.map(|found| found.value);
         let settings = store.settings().await?;
-        let users = store.users_for_backup().await?.unwrap_or_else(|| {
-            operator.note("the backup has no users, because the viewleaders are of an earlier version");
-            Users::default()
-        });
+        let users = store.users_for_backup().await?;
         let mut setup = Setup {
             replication: settings.replication,
             replace_after_ms: settings.replace_after_ms,

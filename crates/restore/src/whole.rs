@@ -164,20 +164,13 @@ impl Restore<'_> {
 
     /// Returns when all primaries use the offset. A node that becomes a primary later gets the offset before the view that names it.
     async fn begin_versions_after(&self, offset: u64) -> Result<(), Error> {
-        match self.store.begin_numbers_after(offset).await {
-            Err(client::Error::NotDone { code: ErrorCode::Invalid, .. }) => {
-                let warning = "the viewleaders are of an earlier version: old versions of keys may match new values";
-                self.operator.note(warning);
-                return Ok(());
-            }
-            begun => begun?,
-        }
+        self.store.begin_numbers_after(offset).await?;
         let started = Instant::now();
         loop {
             let obstacle: Error = match self.store.one_instant_now().await {
                 Ok((instant, _)) if instant.positions.values().all(|position| position.0 >= offset) => return Ok(()),
                 Ok(_) => {
-                    let why = "some storage nodes keep their old versions; upgrade them, and try again";
+                    let why = "some storage nodes still give keys the old versions; check that they reach the viewleaders, and try again";
                     Failure::unavailable(why).into()
                 }
                 Err(error @ client::Error::NotDone { code: ErrorCode::Refused, .. }) => return Err(error.into()),

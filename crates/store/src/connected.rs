@@ -262,7 +262,7 @@ impl Viewleaders for Connected {
         self.ask(|| self.client.leaders().users()).await
     }
 
-    async fn users_for_backup(&self) -> Result<Option<Users>, Error> {
+    async fn users_for_backup(&self) -> Result<Users, Error> {
         self.ask(|| self.client.leaders().users_for_backup()).await
     }
 

@@ -165,7 +165,7 @@ pub trait Viewleaders {
 
     async fn users(&self) -> Result<Users, Error>;
 
-    async fn users_for_backup(&self) -> Result<Option<Users>, Error>;
+    async fn users_for_backup(&self) -> Result<Users, Error>;
 
     async fn restore_users(&self, users: &Users) -> Result<(), Error>;
 

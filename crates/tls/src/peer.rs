@@ -19,7 +19,7 @@ impl Peer {
     pub fn caller(&self) -> Caller {
         match self {
             Peer::Unsecured => Caller::Unsecured,
-            Peer::Anonymous => Caller::Stranger,
+            Peer::Anonymous => Caller::Anonymous,
             Peer::Certified { identity, .. } => identity.caller(),
         }
     }

@@ -17,7 +17,7 @@ pub enum Caller {
     /// A person or a program, by the name under which the viewleaders know it.
     User(String),
     /// Someone without a valid certificate or token, in a cluster that asks for one.
-    Stranger,
+    Anonymous,
 }
 
 impl fmt::Display for Caller {
@@ -28,7 +28,7 @@ impl fmt::Display for Caller {
             Caller::Node(node) => write!(f, "node {node}"),
             Caller::Host(name) => write!(f, "host {name}"),
             Caller::User(name) => write!(f, "user {name}"),
-            Caller::Stranger => write!(f, "a stranger"),
+            Caller::Anonymous => write!(f, "a stranger"),
         }
     }
 }

@@ -105,8 +105,6 @@ impl Answer {
 struct Server {
     /// It counts as an unknown vote until it answers.
     is_expected: bool,
-    /// Its version doesn't tell the time.
-    abstains: bool,
     answer: Option<Answer>,
 }
 
@@ -157,12 +155,6 @@ impl Clocks {
         self.expect(&own.address, addresses);
     }
 
-    /// This server will never answer, because it is of an earlier version.
-    pub fn abstains(&mut self, address: &str) {
-        self.servers.entry(address.to_owned()).or_default().abstains = true;
-        self.vote = None;
-    }
-
     /// A question for other servers, which they repeat in their answers.
     pub fn ask(&mut self, local: LocalTime) -> u64 {
         self.notice_jump(local);
@@ -185,7 +177,7 @@ impl Clocks {
             Answer { asked_ms: question, offsets: (least, least + took_ms as i64 + i64::from(reading.error_ms)) };
         let server = self.servers.entry(reading.address).or_default();
         if server.answer.is_none_or(|known| known.asked_ms <= question) {
-            (server.answer, server.abstains) = (Some(answer), false);
+            server.answer = Some(answer);
         }
         self.vote.take_if(|vote| vote.range != (0, 0));
     }
@@ -230,7 +222,7 @@ impl Clocks {
     pub fn is_cut_off(&mut self, local: LocalTime) -> bool {
         self.notice_jump(local);
         let mut votes = vec![(self.own_address.as_str(), (0, 0))];
-        for (address, server) in self.servers.iter().filter(|(_, server)| !server.abstains) {
+        for (address, server) in &self.servers {
             let recent = self.recent_answer(local, server);
             votes.push((address, recent.map_or(UNKNOWN, |answer| answer.ahead_of(local.offset(), local.steady_ms))));
         }
@@ -263,11 +255,11 @@ impl Clocks {
     fn count_votes(&mut self, local: LocalTime) -> Vote {
         let is_younger =
             |server: &Server, age_ms| server.answer.is_some_and(|it| local.steady_ms <= it.asked_ms + age_ms);
-        self.servers.retain(|_, server| server.is_expected || server.abstains || is_younger(server, KEPT_MS));
+        self.servers.retain(|_, server| server.is_expected || is_younger(server, KEPT_MS));
         let own = (self.own_address.as_str(), (0, 0));
         // The guess also uses answers from before a jump: most jumps are mistakes.
         let (mut votes, mut guesses) = (vec![own], vec![own]);
-        for (address, server) in self.servers.iter().filter(|(_, server)| !server.abstains) {
+        for (address, server) in &self.servers {
             let ahead = server.answer.map(|answer| answer.ahead_of(local.offset(), local.steady_ms));
             let vote = ahead.map(|ahead| (address.as_str(), ahead));
             guesses.extend(vote);
@@ -482,14 +474,6 @@ mod tests {
         machine.hears("b:1", 0);
         let (now_ms, latest_ms) = (machine.true_ms(), machine.local().calendar_ms);
         assert_eq!(machine.time(), Time { now_ms, earliest_ms: now_ms, latest_ms, is_settled: true });
-    }
-
-    #[test]
-    fn servers_of_earlier_versions_are_not_waited_for() {
-        let mut machine = Machine::boot(0);
-        machine.clocks.abstains("b:1");
-        machine.clocks.abstains("c:1");
-        assert!(machine.is_right());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 /// How much of a value an `Inspect` operation returns.
 ///
 /// An excerpt of a [hash](crate::hash) has the format of a hash, and that of a string is empty. So the same code can read an
-/// excerpt and the whole value, which is what older nodes return.
+/// excerpt and the whole value.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Excerpt {
     /// No value.

@@ -74,7 +74,7 @@ pub const TRANSACTION_BYTES_MAX: usize = 8 << 20;
 /// Most bytes that a transaction can lock and write in one partition, with both branches: they must fit into a message. Edits can
 /// write more than the request contains.
 pub const TRANSACTION_WRITE_BYTES_MAX: usize = 11 << 20;
-/// Most keys in a transaction while a storage node runs release 0.2 or older.
+/// Most keys in a *small* transaction, which is quick enough for the usual timeouts. Bulk work uses batches of this size.
 pub const SMALL_TRANSACTION_KEYS_MAX: usize = 128;
 /// As [`SMALL_TRANSACTION_KEYS_MAX`], for conditions and operations.
 pub const SMALL_TRANSACTION_STEPS_MAX: usize = 1024;

@@ -224,7 +224,7 @@ impl Transaction {
         self.conditions.len() + self.then.len() + self.otherwise.len()
     }
 
-    /// Whether nodes of all releases accept its size.
+    /// Whether it is quick enough for the usual timeouts.
     pub fn is_small(&self) -> bool {
         let has_few_keys = || self.keys().collect::<BTreeSet<_>>().len() <= SMALL_TRANSACTION_KEYS_MAX;
         self.steps() <= SMALL_TRANSACTION_STEPS_MAX

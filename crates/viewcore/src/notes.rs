@@ -79,7 +79,7 @@ pub struct FrontNotes {
     /// When it was last heard, if another front has started since. The newer front takes its place if this front turns out to be dead.
     #[serde(default)]
     pub(crate) silent_since_ms: Option<u64>,
-    /// See [`Programs::all_note_callers`](crate::tasks::Programs::all_note_callers).
+    /// Always written as true. Without it, a leader of 0.7 would tell the fronts of 0.7 to keep the keys of failed `Lock` calls.
     #[serde(default)]
     pub(crate) notes_callers: bool,
 }

@@ -3,8 +3,8 @@
 //! [`Programs`] holds the programs that currently report to this member. The [`Roster`] remembers the tasks, so that a task without any
 //! program is noticed, even after a restart of all viewleaders.
 //!
-//! The roster is not in the Raft log. Nothing is decided by it, and earlier versions could not read such entries. Each member
-//! keeps a copy, and [merges](Roster::merge) those of the others: for each task, the latest change wins.
+//! The roster is not in the Raft log. Nothing is decided by it. Each member keeps a copy, and
+//! [merges](Roster::merge) those of the others: for each task, the latest change wins.
 
 use crate::notes::{FrontNotes, Moment, Notes};
 use crate::words::list;
@@ -128,8 +128,6 @@ struct Front {
     heard_ms: u64,
     /// Its silence counts from here: from its last report, or from the beginning of this leadership.
     awaited_ms: u64,
-    /// See [`Programs::all_note_callers`].
-    notes_callers: bool,
 }
 
 impl Front {
@@ -189,26 +187,9 @@ impl Programs {
         if !program.is_leaving && self.fronts.len() < PROGRAMS_MAX {
             self.fronts.insert(
                 program.id,
-                Front {
-                    address: address.clone(),
-                    new_since_ms,
-                    heard_ms: now_ms,
-                    awaited_ms: now_ms,
-                    notes_callers: false,
-                },
+                Front { address: address.clone(), new_since_ms, heard_ms: now_ms, awaited_ms: now_ms },
             );
         }
-    }
-
-    /// Records whether the front notes which call owns a lock's key. Call it after each report of the program with this ID.
-    pub fn set_notes_callers(&mut self, id: u64, notes_callers: bool) {
-        self.fronts.entry(id).and_modify(|front| front.notes_callers = notes_callers);
-    }
-
-    /// P57 (etcd's locks): whether no front of release 0.5 or earlier may be running. Silent fronts count too, because they may still
-    /// reach the storage nodes.
-    pub fn all_note_callers(&self) -> bool {
-        self.fronts.values().all(|front| front.notes_callers)
     }
 
     /// The fronts that run, and those that have died lately without a replacement.
@@ -237,7 +218,7 @@ impl Programs {
             dead_since_ms: front.is_dead(now_ms).then_some(front.heard_ms),
             silent_since_ms: Some(front.heard_ms).filter(|heard_ms| *heard_ms < last_start_ms),
             address: front.address,
-            notes_callers: front.notes_callers,
+            notes_callers: true,
         };
         fronts.into_iter().map(notes).collect()
     }
@@ -249,8 +230,7 @@ impl Programs {
             let awaited_ms = notes.dead_since_ms.map_or(now.steady_ms.saturating_sub(1), convert);
             let heard_ms = notes.silent_since_ms.map_or(awaited_ms, convert);
             let new_since_ms = notes.new_since_ms.map_or(0, convert);
-            let (address, notes_callers) = (notes.address.clone(), notes.notes_callers);
-            (notes.id, Front { address, new_since_ms, heard_ms, awaited_ms, notes_callers })
+            (notes.id, Front { address: notes.address.clone(), new_since_ms, heard_ms, awaited_ms })
         };
         self.fronts = notes.fronts.iter().take(PROGRAMS_MAX).map(front).collect();
     }

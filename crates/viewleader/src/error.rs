@@ -60,6 +60,8 @@ pub enum Error {
     NoAuthority,
     #[error("the group does not admit this member: {0}")]
     JoinRefused(String),
+    #[error(transparent)]
+    OldServer(#[from] wire::old_servers::OldServer),
     /// The group has removed this member.
     #[error(
         "member {member} was removed from this group, according to {reporter}. Its data directory can't be used any more: to \
@@ -112,6 +114,7 @@ impl Error {
             | Error::UnknownDirectory { .. }
             | Error::LogLost { .. }
             | Error::JoinRefused(_)
+            | Error::OldServer(_)
             | Error::Removed { .. } => Exit::Denied,
             Error::Log(_)
             | Error::LogIncomplete { .. }

@@ -19,6 +19,7 @@
 //! - [`console`] is the web console on the HTTP port. [`history_keeper`] and [`introductions`] collect what it shows.
 //! - [`certificates`] signs the certificates of an encrypted cluster.
 //! - [`join_group`] lets a new member enter a running group. [`identity`] remembers who this member is.
+//! - [`old_peers`] refuses servers that are too old for this release.
 //! - [`server`] puts everything together.
 //!
 //! # Invariants
@@ -42,6 +43,7 @@ mod leader_task;
 mod lease_expiry;
 mod member_channels;
 mod network;
+mod old_peers;
 mod raft;
 mod recent_views;
 mod server;

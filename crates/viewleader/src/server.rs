@@ -5,6 +5,7 @@ use crate::history_keeper::HistoryKeeper;
 use crate::identity::{self, Opened};
 use crate::introductions::Introductions;
 use crate::network::{HostNetwork, KEEPALIVE_INTERVAL, Network};
+use crate::old_peers;
 use crate::raft::{self, Group, GroupOptions};
 use crate::services::{CoordinationService, LeadersService, show_metrics};
 use crate::task_keeper::TaskKeeper;
@@ -220,9 +221,10 @@ async fn run_member(
         () = &mut shutdown => Ok(()),
         error = raft::ended(&group) => Err(error),
         error = certificate.keep_valid(identity.member(), group.state()) => Err(error),
-        // These two only report errors. Once this member takes part in the group, they are done.
+        // These three only report errors. Once this member takes part in the group, they are done.
         Err(error) = raft::found_or_join(&group, lacks_authority) => Err(error),
         Err(error) = join_group::check_same_group(&identity, &config, &*network) => Err(error),
+        Err(old) = old_peers::check_cluster(&group) => Err(old.into()),
         ended = &mut server => Err(ended_early(ended)),
         ended = async {
             match &mut admin {

@@ -101,15 +101,8 @@ impl TaskKeeper {
         }
     }
 
-    /// Records the report of a program, and returns [`Programs::all_note_callers`].
-    pub(crate) fn report(&self, program: Program, notes_callers: bool) -> bool {
-        self.change(|roster, programs, agreed_ms| {
-            let id = program.id;
-            let has_changed = programs.report(program, roster, self.now_ms(), agreed_ms);
-            programs.set_notes_callers(id, notes_callers);
-            has_changed
-        });
-        self.lock().1.all_note_callers()
+    pub(crate) fn report(&self, program: Program) {
+        self.change(|roster, programs, agreed_ms| programs.report(program, roster, self.now_ms(), agreed_ms));
     }
 
     pub(crate) fn finish(&self, task: &Task) {

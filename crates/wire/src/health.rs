@@ -116,6 +116,6 @@ impl From<v1::Program> for Program {
 impl From<Program> for v1::Program {
     fn from(Program { id, kind, address, tenants_address, tasks, troubles, is_leaving }: Program) -> v1::Program {
         let (tasks, troubles) = (tasks.into_iter().map(Into::into).collect(), troubles_to_wire(troubles));
-        v1::Program { id, kind, address, tenants_address, tasks, troubles, leaving: is_leaving, notes_callers: false }
+        v1::Program { id, kind, address, tenants_address, tasks, troubles, leaving: is_leaving, notes_callers: true }
     }
 }

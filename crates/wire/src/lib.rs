@@ -14,6 +14,7 @@
 //! - [`Meter`]: tells a slow connection from a silent one
 //! - [`pinger`]: finds out whether a server answers
 //! - [`foreign_servers`]: makes sure that calls reach the right cluster
+//! - [`old_servers`]: recognises servers that are too old for this release
 //! - [`MemberRole`]: the role of a viewleader
 //! - [`error_texts`]: errors that released servers report only as text
 //! - [`health`]: what programs report about themselves
@@ -41,6 +42,7 @@ mod link;
 mod member_role;
 pub mod meter;
 mod names;
+pub mod old_servers;
 pub mod operations;
 pub mod pinger;
 pub mod ranges;

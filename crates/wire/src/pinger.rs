@@ -35,8 +35,7 @@ pub struct PingFailure {
 
 impl From<Status> for PingFailure {
     fn from(status: Status) -> PingFailure {
-        // Earlier versions don't know the call.
-        let has_refused = matches!(status.code(), Code::Unimplemented | Code::PermissionDenied);
+        let has_refused = status.code() == Code::PermissionDenied;
         PingFailure { has_answered: has_refused || is_refused(&status), why: status_text(&status) }
     }
 }

@@ -27,7 +27,7 @@ impl Leaders {
     /// Examines the server at `address`, which may be a viewleader or a storage node. Needs the permission `operate`.
     ///
     /// # Errors
-    /// [`Error::NotDone`], also if the server is of an earlier version.
+    /// [`Error::NotDone`].
     pub async fn examine(&self, address: &str, timeout: Duration) -> Result<Examined, Error> {
         let not_done = |code, message| Error::NotDone { code, message };
         let asking = async {

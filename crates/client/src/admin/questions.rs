@@ -11,6 +11,7 @@ use types::placement::Outlook;
 use types::rebalance::Moves;
 use types::{Operation, View};
 use wire::convert::apply_view_update;
+use wire::old_servers::TOO_OLD;
 use wire::v1;
 
 impl Client {
@@ -126,17 +127,18 @@ impl Leaders {
     /// # Errors
     /// As [`Leaders::view`].
     pub async fn users(&self) -> Result<Users, Error> {
-        Ok(self.list_users(false).await?.0)
+        self.list_users(false).await
     }
 
-    /// Also returns whether the users have the hashes of their tokens.
-    pub(crate) async fn list_users(&self, with_token_hashes: bool) -> Result<(Users, bool), Error> {
+    pub(crate) async fn list_users(&self, with_token_hashes: bool) -> Result<Users, Error> {
         self.ask_viewleaders(|mut client| async move {
             let request = self.request(v1::ListUsersRequest { with_token_hashes });
             let reply = client.list_users(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
             check_error(reply.error)?;
-            let users = Users::try_from(reply.users.unwrap_or_default());
-            Ok((users.map_err(|error| CallFailure::Failed(error.to_string()))?, reply.has_token_hashes))
+            if with_token_hashes && !reply.has_token_hashes {
+                return Err(CallFailure::Failed(format!("the leading viewleader is {TOO_OLD}")));
+            }
+            Users::try_from(reply.users.unwrap_or_default()).map_err(|error| CallFailure::Failed(error.to_string()))
         })
         .await
     }

@@ -5,21 +5,16 @@ use crate::transport::hedged_call::CallFailure;
 use crate::transport::leaders::{Leaders, check_error};
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio::time::Instant;
 use types::health::{Program, Task, Trouble};
 use wire::v1;
 
 const REPORT_EVERY: Duration = Duration::from_secs(1);
-/// How long the answer to a report counts.
-const ANSWER_LASTS: Duration = Duration::from_secs(3);
 
 /// Tells the viewleaders what a program is working on. They notice if it falls silent before its tasks are done.
 #[derive(Clone, Debug)]
 pub struct Reporter {
     leaders: Leaders,
     program: Program,
-    no_old_fronts_until: watch::Sender<Option<Instant>>,
 }
 
 impl Reporter {
@@ -30,7 +25,6 @@ impl Reporter {
         Reporter {
             leaders,
             program: Program { id, kind: kind.to_owned(), address: address.to_owned(), ..Program::default() },
-            no_old_fronts_until: watch::Sender::new(None),
         }
     }
 
@@ -41,16 +35,10 @@ impl Reporter {
         self
     }
 
-    /// Until when the answers to the reports say that no etcd front of release 0.5 or earlier runs.
-    #[doc(hidden)]
-    pub fn no_old_fronts_until(&self) -> watch::Receiver<Option<Instant>> {
-        self.no_old_fronts_until.subscribe()
-    }
-
     /// Reports once.
     ///
     /// # Errors
-    /// As [`Leaders::view`]. Viewleaders of an earlier version answer with [`Error::NotAServer`].
+    /// As [`Leaders::view`].
     pub async fn report(&self, tasks: Vec<Task>, troubles: Vec<Trouble>) -> Result<(), Error> {
         self.send(Program { tasks, troubles, ..self.program.clone() }).await
     }
@@ -75,16 +63,12 @@ impl Reporter {
     }
 
     async fn send(&self, program: Program) -> Result<(), Error> {
-        let (leaders, program) = (&self.leaders, &v1::Program { notes_callers: true, ..program.into() });
-        let until = Instant::now() + ANSWER_LASTS;
-        let all_note_callers = leaders
+        let (leaders, program) = (&self.leaders, &v1::Program::from(program));
+        leaders
             .ask_viewleaders(|mut client| async move {
                 let reply = client.report(leaders.request(program.clone())).await;
-                let reply = reply.map_err(|status| CallFailure::from(&status))?.into_inner();
-                check_error(reply.error).map(|()| reply.all_note_callers)
+                check_error(reply.map_err(|status| CallFailure::from(&status))?.into_inner().error)
             })
-            .await?;
-        self.no_old_fronts_until.send_replace(all_note_callers.then_some(until));
-        Ok(())
+            .await
     }
 }

@@ -53,8 +53,7 @@ impl Leaders {
         .await
     }
 
-    /// The random number that each viewleader has drawn at its start. Viewleaders that don't answer within a second are left out,
-    /// and those of version 0.4 count as 0.
+    /// The random number that each viewleader has drawn at its start. Viewleaders that don't answer within a second are left out.
     pub async fn viewleader_processes(&self) -> BTreeSet<u64> {
         let ask = |mut client: LeadersClient<Channel>| async move {
             let request = self.request(v1::GetViewRequest { have_epoch: u64::MAX, linearizable: false });
@@ -67,13 +66,12 @@ impl Leaders {
         answers.into_iter().flatten().collect()
     }
 
-    /// The cluster's users with the hashes of their tokens. `None` if the viewleaders are of an earlier version and have users.
+    /// The cluster's users with the hashes of their tokens.
     ///
     /// # Errors
     /// As [`Leaders::view`].
-    pub async fn users_for_backup(&self) -> Result<Option<Users>, Error> {
-        let (users, has_token_hashes) = self.list_users(true).await?;
-        Ok((has_token_hashes || users.is_open()).then_some(users))
+    pub async fn users_for_backup(&self) -> Result<Users, Error> {
+        self.list_users(true).await
     }
 
     /// Adds those of the users whose names are free, all at once.
@@ -88,7 +86,7 @@ impl Leaders {
     /// existing keys, so it is meant for a cluster without any.
     ///
     /// # Errors
-    /// As [`Leaders::operate`]. Viewleaders of an earlier version refuse with [`ErrorCode::Invalid`](types::ErrorCode::Invalid).
+    /// As [`Leaders::operate`].
     pub async fn begin_numbers_after(&self, number: u64) -> Result<Epoch, Error> {
         self.order(&v1::OperateRequest { operation: Some(Operation::NumbersAfter(number)), ticket: 0 }).await
     }

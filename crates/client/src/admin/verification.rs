@@ -27,7 +27,7 @@ impl Leaders {
     /// each answer.
     ///
     /// # Errors
-    /// [`Error::NotDone`], also if the node is of an earlier version.
+    /// [`Error::NotDone`].
     pub async fn verify(
         &self,
         node: &NodeInfo,
@@ -81,7 +81,6 @@ fn failed(status: &Status) -> Error {
             Error::NotDone { code: ErrorCode::Refused, message: status_text(status) }
         }
         Code::InvalidArgument => Error::Usage(status_text(status)),
-        Code::Unimplemented => unavailable("its version can't do that; upgrade it".to_owned()),
         _ => unavailable(status_text(status)),
     }
 }

@@ -35,7 +35,7 @@ pub(crate) enum Prefer {
 pub(crate) struct Receipts {
     /// The number of the last batch. It continues across connections.
     sent: u64,
-    /// `None` if the node is not known to answer, for example because its version has no receipts.
+    /// `None` if the node is not known to answer, for example because one of its replicas is damaged.
     latest: Option<Receipt>,
     /// The last batch whose receipt a read needs. It may not have left yet.
     awaited: u64,
@@ -149,7 +149,7 @@ mod tests {
     fn busy(now: Instant) -> Receipts {
         let mut receipts = Receipts::default();
         let receipt = send(&mut receipts, 100, now);
-        assert!(ask(&mut receipts, now).is_none(), "its version may have no receipts");
+        assert!(ask(&mut receipts, now).is_none(), "the node may send no receipts");
         receipts.arrived(receipt, now);
         receipts
     }

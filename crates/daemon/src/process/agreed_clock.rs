@@ -75,11 +75,6 @@ impl AgreedClock {
         self.with(|clocks, _| clocks.follow_view(own, view));
     }
 
-    /// See [`Clocks::abstains`].
-    pub fn abstains(&self, address: &str) {
-        self.with(|clocks, _| clocks.abstains(address));
-    }
-
     /// See [`Clocks::ask`].
     pub fn ask(&self) -> u64 {
         self.with(Clocks::ask)

@@ -45,7 +45,7 @@ impl KnownMarks {
         self.0.marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A node has confirmed this mark. Earlier versions send the position 0, which says nothing.
+    /// A node has confirmed this mark. The position 0 says nothing: the log is still empty.
     pub fn note(&self, node: NodeId, mark: LogMark) {
         let mut marks = self.lock();
         if mark.position > 0 && marks.get(&node).is_none_or(|known| *known < mark) {

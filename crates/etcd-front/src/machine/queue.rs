@@ -63,8 +63,6 @@ pub(crate) enum Withdrawal {
     Done,
     /// Other calls may wait for the key. The next attempt deletes it, unless one of them has secured it.
     Offered,
-    /// The key is first, and a front that notes no callers may have granted it.
-    Unsafe,
 }
 
 impl Queue {
@@ -160,7 +158,7 @@ impl Ticket {
     }
 
     /// Takes a failed call out of the queue. It needs no rights: it only undoes what the call has done.
-    pub(crate) fn withdraw(&self, draft: &mut Draft, has_old_fronts: bool) -> Result<Withdrawal, Refusal> {
+    pub(crate) fn withdraw(&self, draft: &mut Draft) -> Result<Withdrawal, Refusal> {
         let key = self.queue.key_of(self.lease);
         let owner = draft.state.keys.callers.get(&key).copied().unwrap_or(0);
         let own = draft.state.keys.get(&key).cloned().filter(|_| owner.unsigned_abs() == self.caller.unsigned_abs());
@@ -169,9 +167,6 @@ impl Ticket {
             draft.set_caller(&key, owner);
             return Ok(Withdrawal::Done);
         };
-        if has_old_fronts && self.queue.rank(draft, &Place::of(&own))? == Rank::First {
-            return Ok(Withdrawal::Unsafe);
-        }
         // The new version wakes the other calls. A full namespace refuses it.
         let again = PutRequest { key: key.clone(), ignore_value: true, ignore_lease: true, ..PutRequest::default() };
         if own.version > 1 && owner == self.caller && draft.put(&again).is_ok() {
@@ -270,8 +265,8 @@ mod tests {
         draft.run(|draft| ticket.next(draft, &Rights::ALL, place))
     }
 
-    fn withdraw(draft: &mut Draft, ticket: &Ticket, has_old_fronts: bool) -> Withdrawal {
-        draft.run(|draft| ticket.withdraw(draft, has_old_fronts)).unwrap()
+    fn withdraw(draft: &mut Draft, ticket: &Ticket) -> Withdrawal {
+        draft.run(|draft| ticket.withdraw(draft)).unwrap()
     }
 
     #[derive(Clone, Debug)]
@@ -310,7 +305,7 @@ mod tests {
                     Ok(Next::WaitBehind(_)) => continue,
                     Err(_) => Call::Failed,
                 },
-                (Call::Failed, false) if withdraw(draft, ticket, false) == Withdrawal::Done => Call::Ended,
+                (Call::Failed, false) if withdraw(draft, ticket) == Withdrawal::Done => Call::Ended,
                 (Call::Failed, false) => Call::Failed,
                 _ => continue,
             };
@@ -335,20 +330,19 @@ mod tests {
         let (draft, repeated, late) = (&mut held(), &ticket(2, 1), &ticket(2, 2));
         let place = join(draft, repeated).place;
         join(draft, late);
-        assert_eq!(withdraw(draft, late, false), Withdrawal::Offered);
+        assert_eq!(withdraw(draft, late), Withdrawal::Offered);
         assert_eq!(next(draft, repeated, &place), Ok(Next::Secure));
         assert_eq!(draft.run(|draft| repeated.secure(draft, &place)), Ok(false));
-        assert_eq!(withdraw(draft, late, false), Withdrawal::Done);
+        assert_eq!(withdraw(draft, late), Withdrawal::Done);
         assert_eq!(next(draft, repeated, &place), Ok(Next::WaitBehind("l/1".into())));
     }
 
     #[test]
-    fn beside_an_old_front_only_a_waiting_key_is_withdrawn() {
+    fn a_failed_call_gives_up_a_key_that_is_first() {
         let (draft, waiter) = (&mut held(), &ticket(2, 1));
         let place = join(draft, waiter).place;
-        assert_eq!(withdraw(draft, &ticket(1, 100), true), Withdrawal::Unsafe);
-        assert_eq!(withdraw(draft, waiter, true), Withdrawal::Done);
-        assert_eq!(next(draft, waiter, &place), Err(Refusal::PlaceLost));
+        assert_eq!(withdraw(draft, &ticket(1, 100)), Withdrawal::Done);
+        assert_eq!(next(draft, waiter, &place), Ok(Next::TakeTurn));
     }
 
     #[test]

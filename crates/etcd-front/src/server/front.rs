@@ -180,12 +180,7 @@ impl Front {
         let run = async {
             let connect = || Client::connect_through(leaders.clone(), Options { timeout: STORE_TIMEOUT });
             let unload_after = self.tenants.as_ref().map(|(port, ..)| port.unload_after);
-            let duties = Duties {
-                with_ports: names.clone(),
-                unload_after,
-                memory_bytes: self.memory_bytes,
-                no_old_fronts_until: reporter.no_old_fronts_until(),
-            };
+            let duties = Duties { with_ports: names.clone(), unload_after, memory_bytes: self.memory_bytes };
             let store = retry_until_answered(connect).await?.into();
             let (new, upkeep) = FrontCore::new(store, duties);
             let front_core = front_core.get_or_init(|| new);

@@ -8,12 +8,8 @@ use bytes::Bytes;
 use client::Found;
 use serde::{Deserialize, Serialize};
 
-/// Earlier versions drop the fields that they don't know when they rewrite a head, and skip changes that they don't know. So a
-/// namespace gets a higher format when it first uses one of those, and not before: fronts of both versions serve it until then.
-///
-/// The second format has credentials, compaction by age, rate limits, and users and roles.
+/// Heads of format 1 are read too. They lack credentials, compaction by age and rate limits, and their logs have no users or roles.
 const FORMAT: u64 = 2;
-const FIRST_FORMAT: u64 = 1;
 /// Stands for the time that is left if there is no lease.
 const NO_LEASE_S: u64 = u32::MAX as u64;
 /// Reading a slot takes as long as this many bytes of a checkpoint.
@@ -122,14 +118,13 @@ pub(crate) struct Head {
     pub(crate) credentials: Option<Vec<Credential>>,
     #[serde(default, skip_serializing_if = "Ages::is_empty")]
     ages: Ages,
-    /// How long the first lease had left. It only tells fronts when to load an idle namespace, so version 0.3 may drop it.
+    /// How long the first lease had left. It only tells fronts when to load an idle namespace.
     #[serde(default)]
     lease_left_s: u64,
-    /// P50 (leases): a lease may have had less time left than `lease_left_s`. Earlier versions may drop this, too.
+    /// P50 (leases): a lease may have had less time left than `lease_left_s`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_lease_left_vague: bool,
-    /// P48 (owners): the ID of the namespace that this one continues, after it was removed and restored. If an earlier version drops
-    /// this field, a rewind to that time needs `--give-to-another-tenant`.
+    /// P48 (owners): the ID of the namespace that this one continues, after it was removed and restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) continues: Option<u64>,
     /// The key as it was read or written.
@@ -143,7 +138,7 @@ pub(crate) struct Head {
 impl Head {
     pub(super) fn new(id: u64, cluster: String, settings: Settings) -> Head {
         Head {
-            format: FIRST_FORMAT,
+            format: FORMAT,
             id,
             cluster,
             settings,
@@ -176,7 +171,7 @@ impl Head {
         if !head.is_plausible() {
             return Err(Error::Damaged(name.clone(), "its head has impossible numbers"));
         }
-        Ok(Head { stored: Some(stored), ..head })
+        Ok(Head { format: FORMAT, stored: Some(stored), ..head })
     }
 
     fn is_plausible(&self) -> bool {
@@ -194,9 +189,6 @@ impl Head {
         self.used_bytes = state.bytes();
         let left_s = |deadline_ms: i64| ((deadline_ms - now_ms).max(0) / 1000).cast_unsigned().min(NO_LEASE_S - 1);
         self.lease_left_s = state.next_deadline_ms().map_or(NO_LEASE_S, left_s);
-        if state.accounts.changes > 0 {
-            self.format = FORMAT;
-        }
     }
 
     pub(crate) fn name_checkpoint(&mut self, checkpoint: Checkpoint) {
@@ -214,13 +206,9 @@ impl Head {
         self.continues.unwrap_or(self.id)
     }
 
-    /// Updates the format and the ages. Call it just before storing the head.
+    /// Updates the ages. Call it just before storing the head.
     pub(super) fn complete(&mut self, now_s: u64) {
-        let Settings { keep_for_s, requests_per_second, bytes_per_second, .. } = self.settings;
-        if self.credentials.is_some() || keep_for_s.is_some() || requests_per_second > 0 || bytes_per_second > 0 {
-            self.format = FORMAT;
-        }
-        self.ages.note(self.revision, now_s, keep_for_s.unwrap_or(0));
+        self.ages.note(self.revision, now_s, self.settings.keep_for_s.unwrap_or(0));
     }
 
     /// The compactions by age that `state` lacks: when each is due, in seconds since 1970, and its revision.

@@ -65,11 +65,7 @@ pub(super) fn set(mut arguments: Arguments) -> Result<Plan, Refusal> {
 fn get_and_edit(key: Bytes, condition: Condition, change: Edit) -> Plan {
     let edit = Edit::UnlessHash(Box::new(change));
     let steps = vec![read(key.clone()), TransactionOperation::Edit { key, condition, edit }];
-    Plan::new(steps, |results| match &results[..] {
-        // P29 (honest outcomes): a primary of an earlier version knows no hashes, and changes one like any string.
-        [OperationResult::Inspected { value, .. }, edited] if edited.has_changed() => Reply::value(value.clone()),
-        _ => results.into_iter().next().map_or(Reply::Null, value_of),
-    })
+    Plan::new(steps, |results| results.into_iter().next().map_or(Reply::Null, value_of))
 }
 
 pub(super) fn set_if_absent(mut arguments: Arguments) -> Result<Plan, Refusal> {
@@ -230,18 +226,5 @@ mod tests {
             ["hel", "llo", "ello", "hello", "h", "", "", ""]
         );
         assert_eq!([part(i64::MIN, i64::MAX), part(i64::MAX, i64::MIN)], ["hello", ""]);
-    }
-
-    /// Guards against `WRONGTYPE` for a hash that a node of an earlier version has deleted.
-    #[test]
-    fn a_change_is_never_answered_with_a_refusal() {
-        let is_refused = |edited| {
-            let value = Some(Bytes::from_static(b"\xffringleader-hash\x01"));
-            let read = OperationResult::Inspected { value, length: 17, lifetime: None };
-            let plan = get_and_edit("key".into(), Condition::None, Edit::Delete);
-            matches!((plan.reply)(vec![read, edited]), Reply::Error(_))
-        };
-        assert!(is_refused(OperationResult::Refused(types::EditError::WrongType)));
-        assert!(!is_refused(OperationResult::Deleted { existed: true }));
     }
 }

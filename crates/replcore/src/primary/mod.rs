@@ -209,8 +209,8 @@ impl Primary {
             Body::Appended { seq } => self.on_appended(local, from, seq),
             Body::Mismatch { last, committed } => self.on_mismatch(local, from, last, committed),
             Body::Confirmed { nonce, .. } => self.on_confirmed(from, nonce),
-            Body::ChunkTaken { snapshot, next, arrived, asked, takes_changes } => {
-                self.on_chunk_taken(local, from, snapshot, ChunkTaken { next, arrived, asked, takes_changes });
+            Body::ChunkTaken { snapshot, next, arrived, asked } => {
+                self.on_chunk_taken(local, from, snapshot, ChunkTaken { next, arrived, asked });
             }
             _ => {}
         }

@@ -39,8 +39,8 @@ pub(crate) struct SnapshotSender {
     pub(crate) start: EntryId,
     /// `start` as the first chunk names it.
     pub(super) first_start: Seq,
-    /// The receiver has said that it accepts a later `start`.
-    takes_changes: bool,
+    /// The receiver's state contains the first chunk. Only then may later chunks name a later `start`.
+    is_first_chunk_taken: bool,
     /// The last record that was read from the state.
     after: Option<RecordKey>,
     reading: Reading,
@@ -94,7 +94,6 @@ pub(crate) struct ChunkTaken {
     pub(crate) next: u64,
     pub(crate) arrived: u64,
     pub(crate) asked: u64,
-    pub(crate) takes_changes: bool,
 }
 
 /// What an answer means for the snapshot.
@@ -117,7 +116,7 @@ impl SnapshotSender {
             term,
             start: local.data.applied,
             first_start: local.data.applied.seq,
-            takes_changes: false,
+            is_first_chunk_taken: false,
             after: None,
             reading: Reading::No,
             pages: 0,
@@ -197,7 +196,7 @@ impl SnapshotSender {
 
     fn can_move_start(&self, local: &LocalReplica) -> bool {
         let has_sent_nothing = self.next_number == 0 && matches!(self.stage, Stage::Records);
-        (self.takes_changes || has_sent_nothing)
+        (self.is_first_chunk_taken || has_sent_nothing)
             && self.reading != Reading::Again
             && (local.data.log.trim().seq..local.data.applied.seq).contains(&self.start.seq)
     }
@@ -296,7 +295,7 @@ impl SnapshotSender {
             return if self.has_lost_chunks(&taken) { Outcome::Lost } else { Outcome::Continues };
         }
         // From now on the first chunk is never repeated, so a receiver that has restarted begins anew.
-        self.takes_changes |= taken.takes_changes && next > 0;
+        self.is_first_chunk_taken |= next > 0;
         let after_repetition = std::mem::take(&mut self.has_repeated);
         self.timer.on_answer(after_repetition);
         let is_news = next > oldest || arrived > self.arrived;

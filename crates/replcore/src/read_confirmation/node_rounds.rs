@@ -95,9 +95,7 @@ impl NodeRounds {
 
     /// A replica is about to receive a message.
     pub fn on_receive(&mut self, from: NodeId, partition: PartitionId, message: &Message) {
-        if let Body::Confirmed { promises, .. } = message.body
-            && promises != PromiseCount::default()
-        {
+        if let Body::Confirmed { promises, .. } = message.body {
             self.0.entry(from).or_default().confirmed.insert(partition, (message.term, promises));
         }
     }

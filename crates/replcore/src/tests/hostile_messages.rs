@@ -61,7 +61,7 @@ fn body() -> impl Strategy<Value = Body> {
         1 => (number(), id()).prop_map(|(after, last)| Body::Fetch { after: Seq(after), last }),
         1 => number().prop_map(|promised| Body::StaleTerm { promised: Term(promised) }),
         1 => (number(), number(), number()).prop_map(|(snapshot, next, arrived)| {
-            Body::ChunkTaken { snapshot: SnapshotId(snapshot), next, arrived, asked: 0, takes_changes: true }
+            Body::ChunkTaken { snapshot: SnapshotId(snapshot), next, arrived, asked: 0 }
         }),
         1 => number().prop_map(|nonce| Body::Confirm { nonce }),
         1 => number().prop_map(|nonce| Body::Confirmed { nonce, promises: PromiseCount(nonce) }),

@@ -31,6 +31,8 @@ pub enum Error {
     /// The viewleaders refuse this node for good.
     #[error("the viewleaders refuse this node: {0}")]
     Refused(String),
+    #[error(transparent)]
+    OldServer(#[from] wire::old_servers::OldServer),
     /// P32 (stale copies).
     #[error("the data directory {path} is a stale copy: it lacks changes that this node had confirmed to the server at {server}; use the newest directory, or start with an empty --data-dir to join as a new node; only if nothing newer exists, run `dhtctl recover --stale-copy {path}`", path = path.display())]
     StaleCopy { path: PathBuf, server: String },
@@ -52,7 +54,7 @@ impl Error {
         match self {
             Error::Daemon(error) => error.exit(),
             Error::BadAddress { .. } | Error::BadSetting(_) => Exit::Usage,
-            Error::Refused(_) | Error::StaleCopy { .. } | Error::Removed(_) => Exit::Denied,
+            Error::Refused(_) | Error::OldServer(_) | Error::StaleCopy { .. } | Error::Removed(_) => Exit::Denied,
             Error::Bug(_) => Exit::Bug,
             Error::Wal(_)
             | Error::Engine(_)

@@ -67,14 +67,6 @@ pub(crate) fn show_all(config: &Config) {
         "Questions about locks and leases that no leader answered in time",
     );
     show_counter("storaged_unconfirmed_tokens_total", "Writes refused because their fencing token was not confirmed");
-    show_gauge("storaged_leader_session", "The name of storaged_viewleader_connected in version 0.1");
-    show_histogram("storaged_burst_records", "The name of storaged_log_records_per_burst in version 0.1");
-    show_counter("storaged_fill_bytes_total", "The name of storaged_snapshot_read_bytes_total in version 0.1");
-    show_counter(
-        "storaged_partition_messages_dropped_total",
-        "The name of storaged_transaction_messages_dropped_total in version 0.1",
-    );
-    describe_gauge!("storaged_open_requests", "The name of storaged_pending_requests in version 0.1");
 }
 
 /// Shows what each part of the memory budget uses.
@@ -95,9 +87,7 @@ pub(crate) fn show_memory(budget: MemoryBudget, replicas: MemoryUse) {
 
 /// Shows whether the node has a session with a viewleader.
 pub(crate) fn show_session(is_open: bool) {
-    for name in ["storaged_viewleader_connected", "storaged_leader_session"] {
-        gauge!(name).set(f64::from(u8::from(is_open)));
-    }
+    gauge!("storaged_viewleader_connected").set(f64::from(u8::from(is_open)));
 }
 
 /// How many log records and messages a shard sent out in one burst.
@@ -118,10 +108,9 @@ pub(crate) struct ShardMetrics {
     applied_changes: Counter,
     unapplied_bytes: Gauge,
     transactions_in_doubt: Gauge,
-    /// This gauge and the histogram each have two names: the current one, and that of version 0.1.
-    pending_requests: [Gauge; 2],
+    pending_requests: Gauge,
     expiring_keys: Gauge,
-    log_records_per_burst: [Histogram; 2],
+    log_records_per_burst: Histogram,
 }
 
 impl ShardMetrics {
@@ -137,11 +126,9 @@ impl ShardMetrics {
             applied_changes: counter!("storaged_applied_changes_total"),
             unapplied_bytes: gauge!("storaged_unapplied_bytes", "shard" => shard.clone()),
             transactions_in_doubt: gauge!("storaged_transactions_in_doubt", "shard" => shard.clone()),
-            pending_requests: ["storaged_pending_requests", "storaged_open_requests"]
-                .map(|name| gauge!(name, "shard" => shard.clone())),
+            pending_requests: gauge!("storaged_pending_requests", "shard" => shard.clone()),
             expiring_keys: gauge!("storaged_expiring_keys", "shard" => shard),
-            log_records_per_burst: ["storaged_log_records_per_burst", "storaged_burst_records"]
-                .map(|name| histogram!(name)),
+            log_records_per_burst: histogram!("storaged_log_records_per_burst"),
         }
     }
 
@@ -173,10 +160,10 @@ impl ShardMetrics {
         self.messages_sent.increment(sent.peer_messages as u64);
         if sent.log_records > 0 {
             self.log_records.increment(sent.log_records as u64);
-            self.log_records_per_burst.iter().for_each(|histogram| histogram.record(sent.log_records as f64));
+            self.log_records_per_burst.record(sent.log_records as f64);
         }
         self.unapplied_bytes.set(unapplied_bytes as f64);
-        self.pending_requests.iter().for_each(|gauge| gauge.set(pending as f64));
+        self.pending_requests.set(pending as f64);
         self.expiring_keys.set(expiring as f64);
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct Inquiry {
     /// When the node last asked all servers that had not answered.
     asked_all: Option<Instant>,
     is_registered: bool,
-    /// Whether a viewleader has named the servers. Earlier versions don't.
+    /// Whether a viewleader has named the servers. A storage node, whose address may be in `--leaders`, names none.
     knows_servers: bool,
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod first_numbers;
 pub(crate) mod inquiry;
 pub(crate) mod met_viewleaders;
 pub(crate) mod node_certificate;
+pub(crate) mod old_peers;
 pub(crate) mod session;
 mod silence;
 pub(crate) mod storage_report;

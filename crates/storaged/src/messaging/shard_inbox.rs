@@ -142,7 +142,6 @@ impl ShardHandle {
     pub(crate) fn offer(&self, messages: Vec<(PartitionId, TransactionMessage)>) {
         if !self.try_send(ShardInput::TransactionMessages(messages)) {
             metrics::counter!("storaged_transaction_messages_dropped_total").increment(1);
-            metrics::counter!("storaged_partition_messages_dropped_total").increment(1);
         }
     }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tls::Identity;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
-use tonic::{Code, Request};
+use tonic::Request;
 use types::witnesses::witnesses_of;
 use types::{ClusterId, Duty, Incarnation, NodeId, View};
 use wire::foreign_servers::for_cluster;
@@ -101,9 +101,6 @@ async fn probe(connector: Connector, cluster: ClusterId, target: Target) -> Opti
     let channel = connector.connect(&connection::endpoint(address).ok()?).await.ok()?;
     let bytes = meter.packet_bytes().unwrap_or(usize::MAX).min(PADDING.len());
     let probe = v1::PeerProbe { node: node.0, padding: Bytes::from_static(&PADDING[..bytes]) };
-    match PeerClient::new(channel).probe(for_cluster(cluster, Request::new(probe))).await {
-        Ok(_) => Some(target),
-        // Earlier versions don't know the call.
-        Err(status) => (status.code() == Code::Unimplemented).then_some(target),
-    }
+    PeerClient::new(channel).probe(for_cluster(cluster, Request::new(probe))).await.ok()?;
+    Some(target)
 }

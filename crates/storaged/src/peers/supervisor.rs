@@ -191,9 +191,6 @@ impl PeerStreams {
         if !self.history.check(greeting.confirmed.map(Into::into), &address) {
             return Err("it proves that this node runs on a stale copy".to_owned());
         }
-        if greeting.synced == 0 {
-            self.agreed_clock.abstains(&address);
-        }
         outbox.introduce(greeting);
         Ok(from)
     }

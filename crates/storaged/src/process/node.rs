@@ -18,6 +18,7 @@ use crate::control::first_numbers::FirstNumbersFile;
 use crate::control::inquiry::Inquiry;
 use crate::control::met_viewleaders::MetViewleaders;
 use crate::control::node_certificate::{NodeCertificate, replace_when_expired};
+use crate::control::old_peers;
 use crate::control::session::{NodeDescription, Session};
 use crate::control::storage_report::StorageReport;
 use crate::control::user_table::UserTable;
@@ -187,6 +188,7 @@ async fn live(
     let storage_report = Arc::new(StorageReport::default());
     let ((session_state_writer, session_state), fencing_tokens) =
         (SessionStateWriter::new(), Arc::new(FencingTokens::default()));
+    let known_viewleaders = viewleaders.subscribe();
     let session = Session {
         description,
         viewleaders,
@@ -226,6 +228,9 @@ async fn live(
     gate.belongs_to(identity.cluster);
     let joined = disk.join(&directory, &identity, first_view).await?;
     view.send_replace(joined.view.clone());
+    let (first_view, viewleaders) = (joined.view.clone(), known_viewleaders.borrow().clone());
+    let peers_checked =
+        old_peers::check_cluster(config.environment.connector(), identity.node, &first_view, viewleaders);
     let members = view.subscribe();
     let is_member = move |node| members.borrow().nodes.contains_key(&node);
     let keeping_marks = joined.marks.clone().keep(directory.clone(), is_member, stop.clone());
@@ -251,18 +256,22 @@ async fn live(
         node = %identity.node, cluster = %identity.cluster, accepted_at = %identity.accepted_at, "serving"
     );
 
-    tokio::select! {
+    let outcome = tokio::select! {
         biased;
-        () = stop.cancelled() => {}
+        () = stop.cancelled() => Ok(()),
         error = servers.failed() => return Err(error),
         error = runtime.failed() => return Err(error),
-    }
+        Err(old) = peers_checked => {
+            stop.cancel();
+            Err(old.into())
+        }
+    };
     admission.begin_to_stop();
     runtime.finish_requests().await;
     drop(session);
     servers.finish().await;
     keeping_marks.await.map_err(|error| Error::Bug(format!("saving the marks failed: {error}")))?;
-    runtime.close().await
+    runtime.close().await.and(outcome)
 }
 
 /// Stands for "no view yet": it belongs to no cluster.

@@ -79,16 +79,6 @@ pub(crate) fn route(
         let detail = "a transaction's ranges need a hash tag, and its first key must have that tag too";
         return refused(Some(partition), ErrorCode::Invalid, Some(detail));
     }
-    if let ClientOperation::Transact(transaction, ..) = &operation
-        && !transaction.is_small()
-        && let Some(older) = node.peers.introduced().iter().find(|peer| peer.is_older)
-    {
-        let detail = format!(
-            "{} runs an older release, so a transaction has at most 128 keys, 1024 steps and 1 MiB; split it, or upgrade that node",
-            older.node
-        );
-        return refused(Some(partition), ErrorCode::Invalid, Some(&detail));
-    }
     let Some(configuration) = view.configuration(partition) else {
         return refused(Some(partition), ErrorCode::NotBootstrapped, None);
     };

@@ -14,6 +14,16 @@ fn one_line(error: &storaged::Error) -> String {
     text
 }
 
+/// P83 (protocol level). The other tests show that a viewleader of 0.7, which announces no level either, is accepted.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_starts_beside_an_old_server_ends() {
+    let (address, _stop) = FakeLeaders::new(1, 4).serve_as_old().await;
+    let directory = tempfile::tempdir().unwrap();
+    let error = TestNode::start(directory.path(), std::slice::from_ref(&address)).ended().await.unwrap_err();
+    assert!(one_line(&error).contains(&format!("{address} is older than 0.7; upgrade it to 0.7 first")), "{error}");
+    assert_eq!(error.exit(), Exit::Denied);
+}
+
 /// Guards against a node that gives up at a member that does not lead, or does not go where it is sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_finds_the_leader() {

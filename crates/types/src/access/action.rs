@@ -51,7 +51,7 @@ pub enum Denied {
         "only the cluster's users may do this; give your token in the variable DHT_TOKEN or with --token-file, or keep it \
          with dhtctl context add"
     )]
-    Stranger,
+    Anonymous,
     /// No user has this token.
     #[error("the token is not valid: it was replaced, or its user was removed; ask an operator for a new one")]
     UnknownToken,

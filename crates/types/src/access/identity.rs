@@ -22,7 +22,7 @@ impl Identity {
     pub fn of(users: &Users, connection: &Caller, token: Option<&Token>) -> Identity {
         if users.is_open() {
             return match connection {
-                Caller::Stranger | Caller::Host(_) => Identity::Unknown(Denied::Stranger),
+                Caller::Anonymous | Caller::Host(_) => Identity::Unknown(Denied::Anonymous),
                 _ => Identity::Unlimited,
             };
         }
@@ -30,7 +30,7 @@ impl Identity {
             (Some(token), _) => (users.with_token(token.hash()), Denied::UnknownToken),
             (None, Caller::Node(_) | Caller::Viewleader(_)) => return Identity::Unlimited,
             (None, Caller::User(name)) => (users.get(name), Denied::UnknownUser(name.clone())),
-            (None, Caller::Unsecured | Caller::Stranger | Caller::Host(_)) => (users.get(ANYONE), Denied::Stranger),
+            (None, Caller::Unsecured | Caller::Anonymous | Caller::Host(_)) => (users.get(ANYONE), Denied::Anonymous),
         };
         user.map_or(Identity::Unknown(otherwise), |user| Identity::User(user.clone()))
     }
@@ -69,21 +69,21 @@ mod tests {
         let (token, other) = (Token::from_random([1; 24]), Token::from_random([2; 24]));
         let of = |users: &Users, connection, token| Identity::of(users, &connection, token);
         assert_eq!(of(&users, Caller::Unsecured, None), Identity::Unlimited);
-        assert_eq!(of(&users, Caller::Stranger, None), Identity::Unknown(Denied::Stranger));
+        assert_eq!(of(&users, Caller::Anonymous, None), Identity::Unknown(Denied::Anonymous));
         let permissions = "operate".parse().unwrap();
         users.change(&UserChange::Add { name: "ann".into(), permissions, token: Some(token.hash()) }).unwrap();
         let ann = Identity::User(users.get("ann").unwrap().clone());
-        for connection in [Caller::Unsecured, Caller::Stranger, Caller::Node(NodeId(1)), Caller::User("bob".into())] {
+        for connection in [Caller::Unsecured, Caller::Anonymous, Caller::Node(NodeId(1)), Caller::User("bob".into())] {
             assert_eq!(of(&users, connection.clone(), Some(&token)), ann, "{connection}");
             assert_eq!(of(&users, connection, Some(&other)), Identity::Unknown(Denied::UnknownToken));
         }
         assert_eq!(of(&users, Caller::User("ann".into()), None), ann);
         assert_eq!(of(&users, Caller::User("bob".into()), None), Identity::Unknown(Denied::UnknownUser("bob".into())));
-        assert_eq!(of(&users, Caller::Unsecured, None), Identity::Unknown(Denied::Stranger));
+        assert_eq!(of(&users, Caller::Unsecured, None), Identity::Unknown(Denied::Anonymous));
         assert_eq!(of(&users, Caller::Node(NodeId(1)), None), Identity::Unlimited);
         let anyone = UserChange::Add { name: ANYONE.into(), permissions: "read:public/".parse().unwrap(), token: None };
         users.change(&anyone).unwrap();
-        let public = of(&users, Caller::Stranger, None);
+        let public = of(&users, Caller::Anonymous, None);
         assert_eq!((public.may(&Action::Read(b"public/x")), public.owner()), (Ok(()), None));
         assert!(public.may(&Action::Read(b"x")).is_err());
     }

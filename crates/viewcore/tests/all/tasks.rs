@@ -171,22 +171,6 @@ fn one_cause_is_one_line() {
     assert!(matches!(&lines(60_000)[..], [line] if line.starts_with("no front serves 500 namespaces")));
 }
 
-/// Guards against two holders of a lock, of which a front of release 0.5 has told one.
-#[test]
-fn an_old_front_counts_until_it_has_left() {
-    let (mut programs, mut roster) = (Programs::default(), Roster::default());
-    let mut report = |id: u64, notes_callers, is_leaving, now_ms| {
-        let (kind, address) = (Program::FRONT.to_owned(), id.to_string());
-        programs.report(Program { id, kind, address, is_leaving, ..Program::default() }, &mut roster, now_ms, now_ms);
-        programs.set_notes_callers(id, notes_callers);
-        programs.all_note_callers()
-    };
-    assert!(report(1, true, false, 1_000));
-    assert!(!report(2, false, false, 2_000));
-    assert!(!report(1, true, false, 60_000), "it may only be cut off from the viewleaders");
-    assert!(report(2, false, true, 61_000));
-}
-
 /// Guards against a new tenant that is missing or listed twice, and against an alarm for a namespace that no client can use yet.
 #[test]
 fn a_namespace_without_credentials_is_listed_but_needs_no_front() {

@@ -71,10 +71,7 @@ impl Introductions {
             }
             Ok(Err(_)) | Err(_) => return Err(NoIntroduction::Silence),
         };
-        match answer.time_ms {
-            0 => agreed_clock.abstains(address),
-            time_ms => agreed_clock.hear(address, &v1::ClockAnswer { question, time_ms, others: Vec::new() }),
-        }
+        agreed_clock.hear(address, &v1::ClockAnswer { question, time_ms: answer.time_ms, others: Vec::new() });
         self.tasks.merge(&std::mem::take(&mut answer.roster));
         Ok(answer)
     }

@@ -116,11 +116,7 @@ impl Leaders for LeadersService {
     async fn report(&self, request: Request<v1::Program>) -> Result<Response<v1::ReportReply>, Status> {
         let reply = self.at_leader(
             request,
-            |program| async {
-                let notes_callers = program.notes_callers;
-                let all_note_callers = self.introductions.tasks().report(program.into(), notes_callers);
-                Ok(v1::ReportReply { error: None, all_note_callers })
-            },
+            |program| async { self.take_report(program) },
             |mut leader, request| async move { leader.report(request).await },
         );
         Ok(Response::new(

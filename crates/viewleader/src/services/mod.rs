@@ -7,6 +7,7 @@
 //! - [`status`]: the state of the cluster, for operators.
 //! - [`overview`]: the same for the web console. [`facts`] and [`alarms`] collect what is wrong for both.
 //! - [`operations`]: operators' orders about storage nodes, and the progress of moves.
+//! - [`reports`]: what etcd fronts, archivers and restores are working on.
 //! - [`members`]: adding and removing viewleaders.
 //! - [`certificates`]: join tokens, certificates and the authority. [`trust_steps`] replaces the authority while the cluster serves.
 //! - [`users`]: listing the cluster's users. They are changed like everything else that operators change.
@@ -35,6 +36,7 @@ mod order;
 mod overview;
 mod partition_sizes;
 mod raised_gauges;
+mod reports;
 mod status;
 mod trust_generations;
 mod trust_steps;

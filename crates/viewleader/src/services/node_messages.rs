@@ -117,6 +117,6 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
 
 /// Traffic is only shown to operators, so surplus or unmatched latencies are dropped instead of refused.
 fn traffic(traffic: v1::Traffic) -> NodeTraffic {
-    let v1::Traffic { reads, writes, latencies_us, counts, .. } = traffic;
+    let v1::Traffic { reads, writes, latencies_us, counts } = traffic;
     NodeTraffic { reads, writes, latencies_us: latencies_us.into_iter().zip(counts).take(LATENCIES_MAX).collect() }
 }

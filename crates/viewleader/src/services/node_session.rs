@@ -14,6 +14,7 @@ use super::trust_generations::TrustGenerations;
 use super::{LeadersService, propose_command, unexpected, view_update};
 use crate::certificates::{self, Holder, Issuance, Proof};
 use crate::leader_task::{LeaderHandle, LeaderInput, SessionNumber};
+use crate::old_peers::is_old_node;
 use crate::raft::{Group, MemberList};
 use daemon::gate::Principal;
 use daemon::{AgreedClock, KnownMarks};
@@ -40,6 +41,7 @@ use viewcore::{ClusterState, Command, Done, Event, Refusal, Registration};
 use wire::convert::{Malformed, cluster_to_wire, error, required, start_from_wire};
 use wire::grant_questions::{answer_to_wire, places_from_wire, places_to_wire, question_from_wire};
 use wire::health::troubles_from_wire;
+use wire::old_servers::TOO_OLD;
 use wire::v1;
 use wire::v1::leader_message::Message as ToNode;
 use wire::v1::node_message::Message as FromNode;
@@ -222,6 +224,11 @@ impl LeadersService {
             Some(node) if restarted => check_last_start_has_ended(&leader, node, &registration).await?,
             Some(node) => check_not_sick(&leader, node, troubles).await?,
             None => {}
+        }
+        let has_just_started = known.is_none() || restarted;
+        if has_just_started && would_succeed() && is_old_node(&self.group, &address, level).await {
+            tracing::warn!(%address, "did not register a storage node that is {TOO_OLD}");
+            return Err(End::refused(ErrorCode::Refused, format!("it is {TOO_OLD}")));
         }
         let (node, accepted_at) = match propose_command(&self.group, command, REGISTRATION_WAIT_MAX).await {
             Ok(Ok(Done::Registered { node, accepted_at })) => (node, accepted_at),

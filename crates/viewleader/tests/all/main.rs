@@ -10,6 +10,7 @@ mod late_orders;
 mod membership;
 mod network_partitions;
 mod odd_clocks;
+mod old_peers;
 mod protocol_level;
 mod restarts;
 mod simulated_elections;

@@ -70,10 +70,9 @@ pub fn run(story: Story, seed: u64) -> Report {
     runtime.expect("a runtime without I/O needs nothing").block_on(async {
         let (world, network) = (World::new(seed), Network::default());
         world.count("seeds");
-        let nodes_are_old = story == Story::Storm && world.below(3) == 0;
-        let cluster = Cluster::start(&world, &network, directory.path(), nodes_are_old);
+        let cluster = Cluster::start(&world, &network, directory.path());
         let weather = Weather { world: world.fork(), network, cluster, clients: Vec::new() };
-        let stage = Stage { story, nodes_are_old, ledger: Arc::default(), weather };
+        let stage = Stage { story, ledger: Arc::default(), weather };
         world.in_time("the story", Duration::from_secs(600), stage.tell()).await;
         world.report()
     })
@@ -81,7 +80,6 @@ pub fn run(story: Story, seed: u64) -> Report {
 
 struct Stage {
     story: Story,
-    nodes_are_old: bool,
     ledger: Arc<Ledger>,
     weather: Weather,
 }
@@ -149,7 +147,7 @@ impl Stage {
         let processes = [
             self.start("near", Line::default(), false).await?,
             self.start("far", delayed(20, 100), false).await?,
-            self.start("hidden", delayed(0, 20), !self.nodes_are_old).await?,
+            self.start("hidden", delayed(0, 20), true).await?,
         ];
         let end = Instant::now() + WEATHER_TIME;
         let weathers = faults.iter().map(async |faults| {

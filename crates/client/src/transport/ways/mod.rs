@@ -211,7 +211,6 @@ impl Ways {
         };
         tracing::debug!(address, relay, why = status_text(&status), "no tunnel");
         let why = match status.code() {
-            Code::Unimplemented => "it is older than 0.7; upgrade it".to_owned(),
             Code::ResourceExhausted | Code::OutOfRange | Code::PermissionDenied => status_text(&status),
             _ => return None,
         };

@@ -141,7 +141,7 @@ impl Principal {
                         Caller::Node(_) => matches!(machines, Needs::Node | Needs::NewNode),
                         Caller::Viewleader(_) => matches!(machines, Needs::Viewleader | Needs::NewViewleader),
                         Caller::Host(_) => matches!(machines, Needs::NewNode | Needs::NewViewleader),
-                        Caller::User(_) | Caller::Stranger => false,
+                        Caller::User(_) | Caller::Anonymous => false,
                     };
                 let who = match machines {
                     Needs::Node | Needs::NewNode => "storage nodes",
@@ -241,7 +241,7 @@ impl Principal {
             (Some(token), _) => Sender::Token(token.clone()),
             (None, Caller::User(name)) => Sender::User(name.clone()),
             // Without a name, the call would have the permissions of the server that passes it on.
-            (None, Caller::Stranger) => Sender::User(ANYONE.to_owned()),
+            (None, Caller::Anonymous) => Sender::User(ANYONE.to_owned()),
             (None, _) => Sender::Unnamed,
         }
     }
@@ -259,7 +259,7 @@ impl Principal {
 
     /// Whether the principal is neither a user nor a machine of the cluster. Without encryption, any principal may be a machine.
     pub(crate) fn is_anonymous(&self) -> bool {
-        self.is_unknown() && matches!(self.connection, Caller::Stranger | Caller::User(_))
+        self.is_unknown() && matches!(self.connection, Caller::Anonymous | Caller::User(_))
     }
 
     /// Protects the connection from floods of anonymous clients, unless the principal is an anonymous client too.
@@ -394,9 +394,9 @@ mod tests {
         assert_eq!(allowed(Caller::Node(NodeId(1)), &[]), "exchange session operate status stream");
         assert_eq!(allowed(Caller::Host("3f".into()), &[]), "join session stream");
         assert_eq!(allowed(Caller::User("ann".into()), &[]), "status stream");
-        assert_eq!(allowed(Caller::Stranger, &[]), "stream");
-        assert_eq!(allowed(Caller::Stranger, &[bearer(2)]), "status stream");
-        assert_eq!(allowed(Caller::Stranger, &[bearer(1)]), "operate status stream");
+        assert_eq!(allowed(Caller::Anonymous, &[]), "stream");
+        assert_eq!(allowed(Caller::Anonymous, &[bearer(2)]), "status stream");
+        assert_eq!(allowed(Caller::Anonymous, &[bearer(1)]), "operate status stream");
         // Without encryption, machines can't be told from others.
         assert_eq!(allowed(Caller::Unsecured, &[]), "vote join exchange session status stream");
         assert_eq!(allowed(Caller::Unsecured, &[bearer(1)]), "operate status stream");
@@ -408,7 +408,7 @@ mod tests {
     fn only_machines_act_for_others() {
         let (_users, gate) = with_ann();
         let for_root = [(types::access::sender::ON_BEHALF_OF_HEADER, "root".to_owned())];
-        for connection in [Caller::User("ann".into()), Caller::Unsecured, Caller::Stranger] {
+        for connection in [Caller::User("ann".into()), Caller::Unsecured, Caller::Anonymous] {
             assert_eq!(principal(&gate, connection, &for_root).unwrap_err(), Denied::Impostor("root".into()));
         }
         let mut root = principal(&gate, Caller::Node(NodeId(1)), &for_root).unwrap();
@@ -416,7 +416,7 @@ mod tests {
         assert_eq!(root.sender(), Sender::User("root".into()));
         let node = principal(&gate, Caller::Node(NodeId(1)), &[]).unwrap();
         let mut nobody = node.acting_for(Sender::Unnamed).unwrap();
-        assert_eq!(nobody.check(&Action::Read(b"app/x")), Err(Denied::Stranger));
+        assert_eq!(nobody.check(&Action::Read(b"app/x")), Err(Denied::Anonymous));
     }
 
     /// Guards against a revoked token that stays valid on an open stream.
@@ -486,7 +486,7 @@ mod tests {
         let gate = Gate::new(users.subscribe(), needs, AuditLog::default());
         let read =
             |connection, sender| principal(&gate, connection, &[])?.acting_for(sender)?.check(&Action::Read(b"x"));
-        for connection in [Caller::Stranger, Caller::Host("3f".into())] {
+        for connection in [Caller::Anonymous, Caller::Host("3f".into())] {
             for sender in [Sender::Unnamed, Sender::Token(token(1)), Sender::User("admin".into())] {
                 assert!(read(connection.clone(), sender.clone()).is_err(), "{connection} for {sender:?}");
             }
@@ -510,7 +510,7 @@ mod tests {
             extensions.insert(Caller::Viewleader(1));
             gate.principal(&extensions, &metadata.into_headers()).unwrap()
         };
-        let mut public = passed_on(Caller::Stranger);
+        let mut public = passed_on(Caller::Anonymous);
         assert_eq!(public.check(&Action::Read(b"public/x")), Ok(()));
         assert!(public.check(&Action::Operate).is_err());
         assert!(gate.admit("join", &mut passed_on(Caller::Host("3f".into()))).is_ok());

@@ -232,7 +232,7 @@ async fn carry_out(globals: &GlobalFlags, action: NamespaceAction) -> Result<Exi
         NamespaceAction::Remove(RemoveFlags { name, cluster, .. }) => {
             let removed = connect(&cluster).await?.remove(&name).await;
             if matches!(removed, Ok(()) | Err(etcd_front::Error::Missing(_))) {
-                // Viewleaders of an earlier version refuse it, but they don't miss the namespace's fronts either.
+                // The namespace is gone even if this report fails. Repeating the command sends it again.
                 let task = Task::new(Task::NAMESPACE, name.to_string()).done();
                 let _refused = Reporter::new(globals.leaders(&cluster)?, "", "").leave(vec![task]).await;
             }

@@ -112,25 +112,21 @@ async fn follow_users(store: Store, known: watch::Sender<KnownUsers>) -> String 
     let mut last_failure = String::new();
     let mut processes = KnownProcesses::default();
     loop {
-        let refuse = |why: &str| {
-            let refusal = Refusal::Unusable(format!("this front can't read the cluster's users: {why}"));
-            let before = known.send_replace(Err(refusal.clone()));
-            if before.err().as_ref() != Some(&refusal) {
-                tracing::error!("{refusal}");
-            }
-        };
         let running = if processes.are_wanted() { store.viewleader_processes().await } else { BTreeSet::new() };
         let answer = timeout(CALL_TIMEOUT, store.users_for_backup()).await;
         let since = refused_since.take();
         match answer {
-            Ok(Ok(Some(users))) => known.send_modify(|known| {
+            Ok(Ok(users)) => known.send_modify(|known| {
                 if processes.accept(&users, known.as_deref().ok(), running) {
                     *known = Ok(Arc::new(users));
                 }
             }),
-            Ok(Ok(None)) => refuse("upgrade the viewleaders"),
             Ok(Err(client::Error::NotDone { code: ErrorCode::Refused, message })) => {
-                refuse(&message);
+                let refusal = Refusal::Unusable(format!("this front can't read the cluster's users: {message}"));
+                let before = known.send_replace(Err(refusal.clone()));
+                if before.err().as_ref() != Some(&refusal) {
+                    tracing::error!("{refusal}");
+                }
                 let since = since.unwrap_or_else(Instant::now);
                 refused_since = Some(since);
                 if since.elapsed() > REFUSED_MAX {

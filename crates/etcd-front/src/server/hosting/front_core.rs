@@ -10,8 +10,7 @@ use daemon::{Exit, Failure};
 use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use types::ErrorCode;
 use types::health::{Task, Trouble};
 
@@ -26,8 +25,6 @@ pub struct Duties {
     pub unload_after: Option<Duration>,
     /// For the whole process. `None`: only the quotas limit it.
     pub memory_bytes: Option<u64>,
-    /// P57 (etcd's locks): until when it is known that no front of release 0.5 or earlier runs.
-    pub no_old_fronts_until: watch::Receiver<Option<Instant>>,
 }
 
 pub struct FrontCore {
@@ -40,12 +37,12 @@ pub struct FrontCore {
 impl FrontCore {
     /// The returned future follows the store. It ends if the cluster no longer accepts the front.
     pub fn new(store: Store, duties: Duties) -> (Arc<FrontCore>, impl Future<Output = Failure>) {
-        let Duties { with_ports, unload_after, memory_bytes, no_old_fronts_until } = duties;
+        let Duties { with_ports, unload_after, memory_bytes } = duties;
         let (cluster_users, follow_users) = ClusterUsers::new(store.clone());
         let logins = Arc::new(Logins::new());
         let memory = Memory::new(memory_bytes, with_ports.len(), unload_after.is_some());
         let namespaces = Namespaces::new(store);
-        let common = Common::new(memory, cluster_users.clone(), logins.clone(), no_old_fronts_until);
+        let common = Common::new(memory, cluster_users.clone(), logins.clone());
         let hosted = Hosted::new(namespaces.clone(), common, unload_after);
         let front_core = Arc::new(FrontCore { hosted, cluster_users, logins, namespaces });
         let this = front_core.clone();

@@ -23,12 +23,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// As in etcd, a caller without a lease gets one with this TTL.
 const DEFAULT_TTL_S: i64 = 60;
-/// How many times a withdrawal waits for the news that no old front runs. After that, the key stays until its lease ends.
-const UNSAFE_ATTEMPTS: usize = 30;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long other calls with the same lease have to secure a key that is offered to them.
 const OFFER_LASTS: Duration = Duration::from_secs(1);
@@ -260,19 +258,13 @@ impl Drop for Waiter {
 
 /// It outlasts an outage of any length.
 async fn withdraw(service: Arc<Service>, ticket: Ticket, may_have_joined: Arc<AtomicBool>, _room: Permit) {
-    let (no_old_fronts_until, has_written) = (service.no_old_fronts_until.clone(), may_have_joined.clone());
+    let has_written = may_have_joined.clone();
     let attempt = move |draft: &mut Draft, _: &_| {
-        let has_old_fronts = no_old_fronts_until.borrow().is_none_or(|until| until < Instant::now());
-        if has_written.load(Ordering::Relaxed) { ticket.withdraw(draft, has_old_fronts) } else { Ok(Withdrawal::Done) }
+        if has_written.load(Ordering::Relaxed) { ticket.withdraw(draft) } else { Ok(Withdrawal::Done) }
     };
-    let mut unsafe_attempts = 0;
-    while unsafe_attempts < UNSAFE_ATTEMPTS {
+    loop {
         match service.namespace.write(attempt.clone()).await.map(|(withdrawal, _)| withdrawal) {
             Ok(Withdrawal::Offered) => sleep(OFFER_LASTS).await,
-            Ok(Withdrawal::Unsafe) => {
-                unsafe_attempts += 1;
-                sleep(RETRY_PAUSE).await;
-            }
             Err(refusal) if refusal.is_transient() && may_have_joined.load(Ordering::Relaxed) => {
                 sleep(RETRY_PAUSE).await;
             }

@@ -19,7 +19,6 @@ use crate::storage::{Head, Log};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 use types::access::Permission;
@@ -39,23 +38,16 @@ pub(crate) struct Common {
     logins: Arc<Logins>,
     pool: Pool,
     contention: Arc<Contention>,
-    no_old_fronts_until: watch::Receiver<Option<Instant>>,
 }
 
 impl Common {
-    pub(crate) fn new(
-        memory: Memory,
-        cluster_users: ClusterUsers,
-        logins: Arc<Logins>,
-        no_old_fronts_until: watch::Receiver<Option<Instant>>,
-    ) -> Common {
+    pub(crate) fn new(memory: Memory, cluster_users: ClusterUsers, logins: Arc<Logins>) -> Common {
         Common {
             pool: Pool::new(memory.all_traffic_bytes()),
             memory,
             cluster_users,
             logins,
             contention: Arc::new(Contention::new()),
-            no_old_fronts_until,
         }
     }
 }
@@ -67,7 +59,6 @@ pub struct Service {
     pub(crate) counters: Arc<Counters>,
     throttle: Throttle,
     pub(super) gate: Arc<Gate>,
-    pub(super) no_old_fronts_until: watch::Receiver<Option<Instant>>,
 }
 
 impl Service {
@@ -78,7 +69,6 @@ impl Service {
             throttle: Throttle::new(common.contention.clone(), log.new_id()),
             namespace: Namespace::start(log, retained),
             counters: Arc::default(),
-            no_old_fronts_until: common.no_old_fronts_until.clone(),
         }
     }
 

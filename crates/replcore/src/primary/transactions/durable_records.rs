@@ -4,9 +4,9 @@
 //! varints and lists with their length in front:
 //!
 //! ```text
-//! prepared: version u8 = 1, keys only read, keys that no branch changes, fence (a list of 0 or 1 lock names);
-//!           then for each branch a list of: key, value length + 1 or 0 for a delete, value
-//!           with version 2, the kind of the record (u8) stands before each key
+//! prepared: version u8 = 2, keys only read, keys that no branch changes, fence (a list of 0 or 1 lock names);
+//!           then for each branch a list of: kind u8, key, value length + 1 or 0 for a delete, value
+//!           stored records of version 1 have no kinds
 //! decision: version u8 = 1, succeeded u8, participants: partition, seq of its prepared record
 //! ```
 
@@ -16,7 +16,7 @@ use types::encoding::{put_varint, take_varint};
 use types::{Change, MalformedBatch, PartitionId, RecordKey, RecordKind, Seq};
 
 const VERSION: u8 = 1;
-/// For prepared records that also change lifetimes.
+/// For prepared records.
 const VERSION_WITH_KINDS: u8 = 2;
 
 const UNKNOWN_VERSION: MalformedBatch = MalformedBatch("unknown version of a transaction's record");
@@ -53,9 +53,7 @@ impl PreparedRecord {
 
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        // Nodes of an earlier version can read the others.
-        let has_kinds = self.then.iter().chain(&self.otherwise).any(|change| change.key.kind != RecordKind::User);
-        out.put_u8(if has_kinds { VERSION_WITH_KINDS } else { VERSION });
+        out.put_u8(VERSION_WITH_KINDS);
         let put_keys = |out: &mut BytesMut, keys: &[Bytes]| {
             put_varint(out, keys.len() as u64);
             keys.iter().for_each(|key| put_bytes(out, key));
@@ -66,9 +64,7 @@ impl PreparedRecord {
         for branch in [&self.then, &self.otherwise] {
             put_varint(&mut out, branch.len() as u64);
             for change in branch {
-                if has_kinds {
-                    out.put_u8(change.key.kind as u8);
-                }
+                out.put_u8(change.key.kind as u8);
                 put_bytes(&mut out, &change.key.name);
                 match &change.value {
                     None => put_varint(&mut out, 0),
@@ -184,6 +180,14 @@ fn expect_end(input: &Bytes) -> Result<(), MalformedBatch> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Guards against a stored transaction that a new primary can't finish.
+    #[test]
+    fn a_prepared_record_of_version_1_changes_user_records() {
+        let stored = Bytes::from_static(b"\x01\x00\x00\x00\x01\x01a\x02v\x00");
+        let then = vec![Change { key: RecordKey::user("a".into()), value: Some("v".into()) }];
+        assert_eq!(PreparedRecord::decode(stored), Ok(PreparedRecord { then, ..PreparedRecord::default() }));
+    }
 
     /// Guards against an encoder and a decoder that disagree, and against a truncated record that decodes.
     #[test]

@@ -6,6 +6,7 @@ use replcore::{Body, Chunk, Message, PromiseCount, SnapshotId};
 use types::limits::RECORD_NAME_BYTES_MAX;
 use types::{EntryId, PartitionId, Record, RecordKey, RecordKind, Seq, Term};
 use wire::convert::{Malformed, entries_from_wire, entries_to_wire, required};
+use wire::old_servers::TOO_OLD;
 use wire::v1;
 use wire::v1::peer_message::Body as Wire;
 
@@ -14,17 +15,17 @@ const ENTRY_OVERHEAD_BYTES: usize = 24;
 
 pub(crate) fn to_wire(partition: PartitionId, message: Message) -> v1::PeerMessage {
     let body = match message.body {
-        Body::Append { prev, entries, committed, held_by_all } => Wire::Prepare(v1::Prepare {
+        Body::Append { prev, entries, committed, held_by_all } => Wire::Append(v1::Append {
             prev: Some(prev.into()),
             entries: entries_to_wire(entries),
             committed: committed.0,
             held_by_all: held_by_all.0,
         }),
-        Body::Appended { seq } => Wire::Prepared(v1::Prepared { seq: seq.0 }),
+        Body::Appended { seq } => Wire::Appended(v1::Appended { seq: seq.0 }),
         Body::Mismatch { last, committed } => {
             Wire::Mismatch(v1::Mismatch { last: Some(last.into()), committed: committed.0 })
         }
-        Body::StaleTerm { promised } => Wire::Fenced(v1::Fenced { promised: promised.0 }),
+        Body::StaleTerm { promised } => Wire::StaleTerm(v1::StaleTerm { promised: promised.0 }),
         Body::NotMember => Wire::NotMember(v1::NotMember {}),
         Body::Seal => Wire::Seal(v1::Seal {}),
         Body::Sealed { last, committed } => {
@@ -37,8 +38,8 @@ pub(crate) fn to_wire(partition: PartitionId, message: Message) -> v1::PeerMessa
             last: Some(last.into()),
         }),
         Body::Chunk(chunk) => Wire::Chunk(chunk_to_wire(*chunk)),
-        Body::ChunkTaken { snapshot, next, arrived, asked, takes_changes } => {
-            Wire::ChunkTaken(v1::ChunkTaken { snapshot: snapshot.0, next, arrived, asked, takes_changes })
+        Body::ChunkTaken { snapshot, next, arrived, asked } => {
+            Wire::ChunkTaken(v1::ChunkTaken { snapshot: snapshot.0, next, arrived, asked, takes_changes: true })
         }
         Body::Confirm { nonce } => Wire::Confirm(v1::Confirm { nonce }),
         Body::Confirmed { nonce, promises } => Wire::Confirmed(v1::Confirmed { nonce, promises: promises.0 }),
@@ -58,20 +59,20 @@ pub(crate) fn to_wire(partition: PartitionId, message: Message) -> v1::PeerMessa
 pub(crate) fn from_wire(message: v1::PeerMessage) -> Result<(PartitionId, Message), Malformed> {
     let id = |id: Option<v1::EntryId>, name: &str| required(id, name).map(EntryId::from);
     let body = match required(message.body, "a peer message's body")? {
-        Wire::Prepare(prepare) => {
-            let prev = id(prepare.prev, "prepare.prev")?;
+        Wire::Append(append) => {
+            let prev = id(append.prev, "append.prev")?;
             Body::Append {
                 prev,
-                entries: entries_from_wire(prev, copied(prepare.entries))?,
-                committed: Seq(prepare.committed),
-                held_by_all: Seq(prepare.held_by_all),
+                entries: entries_from_wire(prev, copied(append.entries))?,
+                committed: Seq(append.committed),
+                held_by_all: Seq(append.held_by_all),
             }
         }
-        Wire::Prepared(prepared) => Body::Appended { seq: Seq(prepared.seq) },
+        Wire::Appended(appended) => Body::Appended { seq: Seq(appended.seq) },
         Wire::Mismatch(mismatch) => {
             Body::Mismatch { last: id(mismatch.last, "mismatch.last")?, committed: Seq(mismatch.committed) }
         }
-        Wire::Fenced(fenced) => Body::StaleTerm { promised: Term(fenced.promised) },
+        Wire::StaleTerm(stale) => Body::StaleTerm { promised: Term(stale.promised) },
         Wire::NotMember(_) => Body::NotMember,
         Wire::Seal(_) => Body::Seal,
         Wire::Sealed(sealed) => {
@@ -87,8 +88,11 @@ pub(crate) fn from_wire(message: v1::PeerMessage) -> Result<(PartitionId, Messag
             }
         }
         Wire::Chunk(chunk) => Body::Chunk(Box::new(chunk_from_wire(chunk)?)),
-        Wire::ChunkTaken(v1::ChunkTaken { snapshot, next, arrived, asked, takes_changes }) => {
-            Body::ChunkTaken { snapshot: SnapshotId(snapshot), next, arrived, asked, takes_changes }
+        Wire::ChunkTaken(v1::ChunkTaken { takes_changes: false, .. }) => {
+            return Err(Malformed(format!("the receiver of a snapshot is {TOO_OLD}")));
+        }
+        Wire::ChunkTaken(v1::ChunkTaken { snapshot, next, arrived, asked, takes_changes: true }) => {
+            Body::ChunkTaken { snapshot: SnapshotId(snapshot), next, arrived, asked }
         }
         Wire::BetweenPartitions(_) => {
             return Err(Malformed("a transaction message in place of a replication message".into()));
@@ -108,7 +112,7 @@ pub(crate) fn from_wire(message: v1::PeerMessage) -> Result<(PartitionId, Messag
 /// An upper estimate of a message's encoded size.
 pub(crate) fn wire_bytes(message: &v1::PeerMessage) -> usize {
     let entries = match &message.body {
-        Some(Wire::Prepare(prepare)) => &prepare.entries,
+        Some(Wire::Append(append)) => &append.entries,
         Some(Wire::Fetched(fetched)) => &fetched.entries,
         Some(Wire::Chunk(chunk)) => {
             let bytes = |record: &v1::StateRecord| record.name.len() + record.value.len() + ENTRY_OVERHEAD_BYTES;
@@ -206,7 +210,7 @@ mod tests {
                 settled: Some(Seq(11)),
                 asked: 12,
             })),
-            Body::ChunkTaken { snapshot: SnapshotId(6), next: 3, arrived: 5, asked: 13, takes_changes: true },
+            Body::ChunkTaken { snapshot: SnapshotId(6), next: 3, arrived: 5, asked: 13 },
             Body::Confirm { nonce: 77 },
             Body::Confirmed { nonce: 78, promises: PromiseCount(4) },
             Body::CountPromises { round: 79 },
@@ -241,11 +245,12 @@ mod tests {
         for body in bodies() {
             let mut message = to_wire(PartitionId(3), Message { term: Term(5), body });
             match message.body.as_mut().unwrap() {
-                Wire::Prepare(v1::Prepare { prev, .. }) => *prev = None,
+                Wire::Append(v1::Append { prev, .. }) => *prev = None,
                 Wire::Mismatch(v1::Mismatch { last, .. }) | Wire::Sealed(v1::Sealed { last, .. }) => *last = None,
                 Wire::Fetch(fetch) => fetch.last = None,
                 Wire::Fetched(fetched) => fetched.entries[0].term = 1,
                 Wire::Chunk(chunk) => chunk.records[0].kind = 300,
+                Wire::ChunkTaken(taken) => taken.takes_changes = false,
                 _ => message.body = None,
             }
             assert!(from_wire(message).is_err());

@@ -30,7 +30,7 @@ pub(super) struct Line {
     /// When something last arrived, and when that was the end of a batch.
     heard: Option<Instant>,
     batch_heard: Instant,
-    /// When the line last worked in both directions. `None` if the peer has never answered a ping: earlier versions don't.
+    /// When the line last worked in both directions. `None` until the peer has answered a ping.
     answered: Option<Instant>,
     /// When the oldest unanswered ping was requested.
     pinged: Option<Instant>,

@@ -116,8 +116,7 @@ impl PeerOutbox {
 
     pub(crate) fn introduce(&self, greeting: &v1::PeerBatch) {
         let redis_port = u16::try_from(greeting.redis_port).ok().filter(|port| *port != 0);
-        self.lock().introduction =
-            Some(dispatcher::Peer { node: self.peer, is_older: greeting.synced == 0, redis_port });
+        self.lock().introduction = Some(dispatcher::Peer { node: self.peer, redis_port });
     }
 
     /// Takes all `messages`, or drops them if no stream is up or too many bytes wait.
@@ -436,7 +435,7 @@ mod tests {
 
     fn message(partition: u32, payload_bytes: usize) -> v1::PeerMessage {
         let entries = vec![v1::LogEntry { term: 1, payload: Bytes::from(vec![0; payload_bytes]) }];
-        let body = Body::Prepare(v1::Prepare { entries, ..Default::default() });
+        let body = Body::Append(v1::Append { entries, ..Default::default() });
         v1::PeerMessage { partition, term: 1, body: Some(body) }
     }
 

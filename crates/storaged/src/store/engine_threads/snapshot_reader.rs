@@ -114,7 +114,6 @@ fn work(
                 queue.count(bytes);
                 sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
                 metrics::counter!("storaged_snapshot_read_bytes_total").increment(bytes as u64);
-                metrics::counter!("storaged_fill_bytes_total").increment(bytes as u64);
                 Duration::ZERO
             }
         };

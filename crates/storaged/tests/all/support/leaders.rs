@@ -18,6 +18,7 @@ use wire::v1;
 use wire::v1::leader_message::Message as Down;
 use wire::v1::leaders_server::{Leaders, LeadersServer};
 use wire::v1::node_message::Message as Up;
+use wire::v1::relay_server::RelayServer;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x5eed);
 
@@ -74,12 +75,23 @@ impl FakeLeaders {
         (address, self.serve_on(listener))
     }
 
+    /// As [`FakeLeaders::serve`], but it lacks the tunnels for clients, like a viewleader of 0.6.
+    pub(crate) async fn serve_as_old(&self) -> (String, CancellationToken) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        (listener.local_addr().unwrap().to_string(), self.serve_with(listener, None))
+    }
+
     pub(crate) fn serve_on(&self, listener: TcpListener) -> CancellationToken {
+        let relay = RelayService::server(&daemon::Environment::default(), || CLUSTER, |_| Vec::new());
+        self.serve_with(listener, Some(relay))
+    }
+
+    fn serve_with(&self, listener: TcpListener, relay: Option<RelayServer<RelayService>>) -> CancellationToken {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         let server = tonic::transport::Server::builder()
             .add_service(LeadersServer::new(FakeLeaders { shared: self.shared.clone(), stop: stop.clone() }))
-            .add_service(RelayService::server(&daemon::Environment::default(), || CLUSTER, |_| Vec::new()))
+            .add_optional_service(relay)
             .serve_with_incoming(TcpListenerStream::new(listener));
         tokio::spawn(async move {
             tokio::select! {
@@ -344,7 +356,7 @@ impl Leaders for FakeLeaders {
     }
 
     async fn get_view(&self, _: Request<v1::GetViewRequest>) -> Result<Response<v1::GetViewReply>, Status> {
-        Err(Status::unimplemented("not asked by nodes"))
+        Ok(Response::new(v1::GetViewReply { cluster: cluster_to_wire(CLUSTER), ..Default::default() }))
     }
 
     async fn watch_view(&self, _: Request<v1::WatchViewRequest>) -> Result<Response<Self::WatchViewStream>, Status> {

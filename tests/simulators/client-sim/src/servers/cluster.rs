@@ -15,11 +15,10 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// With `nodes_are_old`, the nodes know only the requests of release 0.6.
-    pub(crate) fn start(world: &World, network: &Network, directory: &Path, nodes_are_old: bool) -> Cluster {
+    pub(crate) fn start(world: &World, network: &Network, directory: &Path) -> Cluster {
         let cluster = Cluster::default();
         VIEWLEADERS.into_iter().for_each(|host| viewleaders::start(world.fork(), network, host, directory));
-        for node in node::start_all(network, nodes_are_old) {
+        for node in node::start_all(network) {
             services::serve(&node, network);
             tokio::spawn(session::keep(node, cluster.leader.clone()));
         }

@@ -75,7 +75,6 @@ pub(super) struct Inner {
 
 pub(super) struct Node {
     pub(super) host: Host,
-    pub(super) is_old: bool,
     pub(super) environment: Environment,
     pub(super) view: watch::Sender<Arc<View>>,
     pub(super) inner: Mutex<Inner>,
@@ -86,7 +85,7 @@ pub(super) struct Node {
     mailboxes: BTreeMap<String, mpsc::UnboundedSender<Mail>>,
 }
 
-pub(super) fn start_all(network: &Network, is_old: bool) -> Vec<Arc<Node>> {
+pub(super) fn start_all(network: &Network) -> Vec<Arc<Node>> {
     let (senders, receivers): (Vec<_>, Vec<_>) = NODES.map(|_| mpsc::unbounded_channel()).into_iter().unzip();
     let mailboxes: BTreeMap<_, _> = NODES.map(address).into_iter().zip(senders).collect();
     let start = |(host, mail)| {
@@ -94,7 +93,6 @@ pub(super) fn start_all(network: &Network, is_old: bool) -> Vec<Arc<Node>> {
         let no_view = View::new(ClusterId::NONE, PartitionCount::new(1).expect("a power of two"), 3);
         let node = Arc::new(Node {
             host,
-            is_old,
             view: watch::Sender::new(Arc::new(no_view)),
             inner: Mutex::default(),
             asks: Notify::new(),
@@ -188,15 +186,7 @@ impl Node {
 
     /// Passes a client's request to a replica, or on to the primary.
     pub(super) fn request(self: &Arc<Node>, request: v1::Request, answers: &Answers) {
-        let mut operation = ClientOperation::from_wire(request.operation).expect("the library checks its requests");
-        if self.is_old && (matches!(operation, ClientOperation::ReadRange(_)) || !operation.ranges().is_empty()) {
-            let why = ClientOperation::from_wire(None).expect_err("an old node sees no operation").to_string();
-            let refusal = Response { node: NodeId(0), result: Err(Failure::new(ErrorCode::Invalid, why)) };
-            return drop(answers.send(storaged::response_to_wire(request.number, refusal)));
-        }
-        if let (ClientOperation::Transact(_, _, log, ..), true) = (&mut operation, self.is_old) {
-            *log = LogOutcome::IfChanged;
-        }
+        let operation = ClientOperation::from_wire(request.operation).expect("the library checks its requests");
         let (view, answers, number) = (self.view(), answers.clone(), request.number);
         let (partition, patience) = (operation.partition(view.partition_count), ms(request.timeout_ms.into()));
         let id = locked(&self.inner).id;
@@ -235,10 +225,7 @@ impl Node {
         RequestHandle(inner.last_handle)
     }
 
-    fn answer(&self, id: NodeId, answers: &Answers, number: u64, mut answer: Answer) {
-        if let Answer::Transacted { is_logged, .. } = &mut answer {
-            *is_logged &= !self.is_old;
-        }
+    fn answer(&self, id: NodeId, answers: &Answers, number: u64, answer: Answer) {
         let result = match answer {
             Answer::Error(code) => Err(Failure { epoch: self.view().epoch, ..Failure::new(code, format!("{code:?}")) }),
             answer => Ok(answer),

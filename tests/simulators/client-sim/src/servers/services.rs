@@ -31,14 +31,14 @@ pub(super) fn serve(node: &Arc<Node>, network: &Network) {
     let gate = Gate::new(watch::channel(Arc::default()).1, wire::calls::needs, AuditLog::default());
     let servers = |_| VIEWLEADERS.into_iter().chain(NODES).map(address).collect();
     let view = node.view.subscribe();
-    let relay = (!node.is_old).then(|| RelayService::server(&node.environment, move || view.borrow().cluster, servers));
+    let relay = RelayService::server(&node.environment, move || view.borrow().cluster, servers);
     let router = wire::connection::server()
         .add_service(Guarded(
             gate.clone(),
             KvServer::new(Keys(node.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX),
         ))
         .add_service(Guarded(gate, LeadersServer::new(known_view)))
-        .add_optional_service(relay);
+        .add_service(relay);
     tokio::spawn(router.serve_with_incoming(network.listen(node.host)));
 }
 
@@ -62,7 +62,7 @@ impl Kv for Keys {
                         Ok(Some(batch)) => batch.requests.into_iter().for_each(|it| node.request(it, &answers)),
                         _ => return,
                     },
-                    () = meter.slow_message(), if !node.is_old => {
+                    () = meter.slow_message() => {
                         let _gone = signs.send(v1::ResponseBatch { receiving: true, ..Default::default() });
                     }
                 }
@@ -82,9 +82,6 @@ impl Kv for Keys {
         &self,
         call: Request<Streaming<v1::WatchOrder>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        if self.0.is_old {
-            return Err(Status::unimplemented("there is no such call"));
-        }
         Ok(Response::new(WatchStream::shared(self.0.clone(), Principal::of(&call)?, call.into_inner())))
     }
 

@@ -104,7 +104,6 @@ impl Stage {
             with_ports: vec![name("port")],
             unload_after: Some(seconds([1, 4, 60])),
             memory_bytes: world.chance(250).then_some(SHORT_MEMORY_BYTES),
-            no_old_fronts_until: tokio::sync::watch::channel(Some(began + Duration::from_secs(86_400))).1,
         };
         let past = Past {
             outages: 0,

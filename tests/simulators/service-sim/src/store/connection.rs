@@ -475,8 +475,8 @@ impl Viewleaders for Connection {
         .await
     }
 
-    async fn users_for_backup(&self) -> Result<Option<Users>, Error> {
-        self.users().await.map(Some)
+    async fn users_for_backup(&self) -> Result<Users, Error> {
+        self.users().await
     }
 
     async fn restore_users(&self, _: &Users) -> Result<(), Error> {

@@ -16,8 +16,8 @@ pub(crate) struct RestoreLocks {
     /// Each lock, with the end of its lease.
     held: Vec<(LockStatus, Shared<Instant>)>,
     issued: u64,
-    /// As viewleaders of version 0.6 do for a user without the permission `lock`.
-    pub(crate) are_refused: bool,
+    /// No viewleader answers a request for a lock.
+    pub(crate) are_unavailable: bool,
     /// Otherwise these calls draw no random number, so the seeds that tests name don't depend on them.
     pub(crate) take_time: bool,
 }
@@ -45,8 +45,8 @@ impl Held {
         ttl: Duration,
     ) -> Result<Held, Error> {
         let locks = &mut *shared.lock();
-        if locks.are_refused {
-            return Err(Error::NotDone { code: ErrorCode::Refused, message: "the user may not lock".to_owned() });
+        if locks.are_unavailable {
+            return Err(Error::NotDone { code: ErrorCode::Unavailable, message: "no viewleader answers".to_owned() });
         }
         locks.issued += 1;
         let lock = LockStatus {

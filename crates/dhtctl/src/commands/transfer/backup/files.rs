@@ -14,7 +14,6 @@
 
 use super::partition_files::PartitionFiles;
 use crate::commands::transfer::moments;
-use crate::commands::transfer::terminal_operator::TerminalOperator;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output;
@@ -49,8 +48,7 @@ pub(super) async fn run(globals: &GlobalFlags, directory: PathBuf, cluster: Clus
     };
     let (positions, time_ms) = copier.until_one_instant(&client).await?;
     let tokens_issued = coordination.retire_tokens(FencingToken(0)).await.map_err(to_failure)?;
-    let mut setup =
-        Setup::of_cluster(&client.clone().into(), &TerminalOperator::default()).await.map_err(to_failure)?;
+    let mut setup = Setup::of_cluster(&client.clone().into()).await.map_err(to_failure)?;
     setup.time_ms = Some(time_ms);
     copier.progress.say("checking");
     let partitions = copier.files.finish(&positions)?;

@@ -6,7 +6,6 @@ mod files;
 mod partition_files;
 
 use super::targets;
-use super::terminal_operator::TerminalOperator;
 use crate::connection::admin::Admin;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
@@ -110,7 +109,7 @@ async fn connect_archiver(leaders: Leaders, timeout: Duration, target: Target) -
 }
 
 async fn read_setup(store: Store) -> Result<String, archive::Error> {
-    let setup = Setup::of_cluster(&store, &TerminalOperator::default()).await?;
+    let setup = Setup::of_cluster(&store).await?;
     Ok(setup.text())
 }
 

@@ -46,8 +46,7 @@ pub(crate) struct Archivers<'a> {
 
 /// Without `--keep`.
 pub(crate) fn archiver(store: Store, target: Target, plan: &Plan) -> Archiver {
-    let setup =
-        |store: Store| async move { Ok(Setup::of_cluster(&store, &super::silent::Silent).await?.text()) }.boxed_local();
+    let setup = |store: Store| async move { Ok(Setup::of_cluster(&store).await?.text()) }.boxed_local();
     Archiver {
         store,
         target,

@@ -95,7 +95,7 @@ impl Round<'_> {
 
     async fn together(&self, runs: [Run; 2], has_locks: bool) {
         let world = &self.scene.world;
-        self.destination.lock().restore_locks.lock().are_refused = !has_locks;
+        self.destination.lock().restore_locks.lock().are_unavailable = !has_locks;
         let first = self.start(runs[0], &Shared::default());
         sleep(world.time_up_to(Duration::from_millis(200))).await;
         let second = self.start(runs[1], &Shared::default());
