@@ -3,6 +3,7 @@
 //! - [`addresses`] chooses the viewleader to try next, and [`met_viewleaders`] keeps their addresses on the disk.
 //! - [`session`] keeps the session: registration, heartbeats and reports up, views and answers down.
 //! - [`inquiry`] finds out before the registration whether the data directory is a stale copy.
+//! - [`old_peers`] finds out after the registration whether a server is too old for this release.
 //! - [`clock_exchange`] compares the clocks.
 //! - [`silence`] measures for how long the viewleader has sent nothing.
 //! - [`user_table`], [`node_certificate`] and [`first_numbers`] store the other data that the viewleader sends.
