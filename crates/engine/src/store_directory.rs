@@ -110,7 +110,7 @@ impl StoreDirectory {
         self.write_marker(&format!("{}\n", self.format.names[0]))
     }
 
-    /// Call this before anything is written that earlier versions would misread. They refuse the store from then on.
+    /// Call this before anything is written that only the newest format has.
     pub(crate) fn raise_format(&self) -> Result<(), EngineError> {
         if self.version.load(Ordering::Relaxed) < self.newest() {
             self.write_marker(&format!("{}\n", self.format.names[self.newest()]))?;

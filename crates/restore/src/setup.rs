@@ -22,10 +22,10 @@ pub struct Setup {
     rebalance_bytes_per_second: u64,
     moves_per_node: u32,
     users: Vec<User>,
-    /// The checksum of all fields before this one. The manifest's checksum can't cover them, because version 0.2 doesn't know them.
+    /// The checksum of all fields before this one. The manifest's checksum doesn't cover them: it is the same as in backups of 0.2.
     crc32c: u32,
-    /// The fingerprint of the cluster's certificate authority. It is empty if the cluster is not encrypted. Version 0.3 doesn't know
-    /// this field, so the checksum leaves it out.
+    /// The fingerprint of the cluster's certificate authority. It is empty if the cluster is not encrypted. Backups of 0.3 lack
+    /// this field, and the checksum leaves it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     authority: Option<String>,
     /// The certificate and the key of the tenants' certificate authority, in PEM. The checksum leaves this field out, too. So the PEM

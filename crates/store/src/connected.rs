@@ -246,7 +246,7 @@ impl Viewleaders for Connected {
             replace_after_ms: moves.replace_after_ms,
             fill_bytes_per_second: moves.fill_bytes_per_second,
             moves_per_node: moves.moves_per_node,
-            group_size: if let Some(GroupSize::Nodes(nodes)) = outlook.group_size { Some(nodes) } else { None },
+            group_size: if let GroupSize::Nodes(nodes) = outlook.group_size { Some(nodes) } else { None },
         })
     }
 

@@ -10,9 +10,10 @@ const AUTO_NODES_MIN: u32 = 6;
 /// How many storage nodes form a group. All replicas of a partition are in one group. A group splits at twice its size.
 ///
 /// It is written to the viewleaders' log: append new variants at the end.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum GroupSize {
     /// Any two nodes may share a partition.
+    #[default]
     Unlimited,
     /// Six nodes, or twice the replication if that is more.
     Auto,
@@ -97,8 +98,8 @@ impl MayFail {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Outlook {
-    /// The cluster's setting. `None` from viewleaders of an earlier version, which leave everything else empty too.
-    pub group_size: Option<GroupSize>,
+    /// The cluster's setting.
+    pub group_size: GroupSize,
     /// Whether the nodes that stay are in enough zones for every partition to keep a majority without any one of them.
     /// Those that have been dead for longer than `replace-after` don't count.
     pub zones_suffice: bool,

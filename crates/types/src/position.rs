@@ -41,7 +41,7 @@ impl fmt::Debug for Position {
 ///
 /// There is a power of two of partitions, from 1 to 65,536. In clusters with *hash tags*, only the part of a key inside
 /// its first `{…}` counts, so clients can keep related keys in one partition: `{user:7}:name` and `{user:7}:mail`. A key
-/// without such a part, or with an empty one, counts as a whole. Clusters created by earlier versions have no hash tags.
+/// without such a part, or with an empty one, counts as a whole. Clusters that version 0.1 has founded have no hash tags.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub struct PartitionCount {
@@ -49,8 +49,7 @@ pub struct PartitionCount {
     has_hash_tags: bool,
 }
 
-/// Set in the number that stands for a cluster with hash tags. Programs of earlier versions refuse such a number: they
-/// would look for keys in the wrong partitions.
+/// Set in the number that stands for a cluster with hash tags.
 const HASH_TAGS: u32 = 1 << 31;
 
 impl PartitionCount {

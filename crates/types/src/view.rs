@@ -146,7 +146,7 @@ pub struct View {
 /// The changes between two epochs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ViewDelta {
-    /// The cluster of both views; [`ClusterId::NONE`] if an earlier version made the delta.
+    /// The cluster of both views; [`ClusterId::NONE`] in deltas that early releases have stored in a node's log.
     pub cluster: ClusterId,
     /// The epoch of the view that the delta applies to.
     pub from: Epoch,

@@ -49,11 +49,11 @@ pub struct NodeReport {
     pub is_in_doubt: bool,
     /// Whether its disk is nearly full.
     pub low_space: bool,
-    /// P66 (room): how much the node can store before its disk is nearly full. `None` from a node of an earlier version.
+    /// P66 (room): how much the node can store before its disk is nearly full. `None`: unknown, so the planner sets no limit.
     pub room_bytes: Option<u64>,
     /// The space that deleted data still takes in its store.
     pub reusable_bytes: u64,
-    /// `None` from a node of release 0.6.
+    /// `None` until the node has measured its store.
     pub stored: Option<Stored>,
     /// Whether it was started with `--preferred-primary`.
     pub is_preferred: bool,

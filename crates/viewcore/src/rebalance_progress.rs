@@ -85,7 +85,7 @@ pub fn moves(state: &ClusterState, heartbeats: &Heartbeats, forecast: &Forecast)
 /// Where the moves lead, and what they leave undone.
 pub fn outlook(state: &ClusterState, forecast: &Forecast) -> Outlook {
     let mut outlook = Outlook::default();
-    outlook.group_size = Some(state.group_size());
+    outlook.group_size = state.group_size();
     (outlook.zones_suffice, outlook.hosts_suffice) = (forecast.zones_suffice, forecast.hosts_suffice);
     (outlook.now, outlook.then) = (forecast.now, forecast.then);
     for trouble in forecast.concessions.iter().map(|concession| concessions::trouble(state, concession)) {

@@ -144,7 +144,7 @@ impl ClusterState {
         if registration.incarnation < known.incarnation {
             return Err(stale);
         }
-        // A node of an earlier version has no key. Its first start with a newer version brings one.
+        // A node that version 0.1 has registered has no key in the state. Its next registration brings one.
         if self.directory_keys.get(&node).is_some_and(|known| *known != key) {
             return Err(Refusal::Registration(format!(
                 "the data directory is not the one of node {node}; use that one, or start with an empty --data-dir to \

@@ -30,7 +30,7 @@ pub fn is_port_encrypted(message: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Guards against new wording, with which a client would no longer understand the servers of release 0.5.
+    /// Guards against new wording, with which a client would no longer understand the servers of release 0.7.
     #[test]
     fn the_words_of_released_servers_are_understood() {
         let missing = crate::convert::required(None::<()>, OPERATION).unwrap_err().to_string();

@@ -85,7 +85,7 @@ impl From<Outlook> for v1::Outlook {
             Some(v1::Spread { peers_max, peer_pairs, nodes, exposed_partitions })
         };
         v1::Outlook {
-            group_size: outlook.group_size.map(|size| size.to_string()).unwrap_or_default(),
+            group_size: outlook.group_size.to_string(),
             zones_suffice: outlook.zones_suffice,
             hosts_suffice: outlook.hosts_suffice,
             now: spread(outlook.now),
@@ -104,7 +104,8 @@ impl From<v1::Outlook> for Outlook {
             (spread.peers_max, spread.peer_pairs) = (peers_max, peer_pairs);
             (spread.nodes, spread.exposed_partitions) = (nodes, exposed_partitions);
         }
-        (outlook.group_size, outlook.zones_suffice) = (reply.group_size.parse().ok(), reply.zones_suffice);
+        (outlook.group_size, outlook.zones_suffice) =
+            (reply.group_size.parse().unwrap_or_default(), reply.zones_suffice);
         outlook.hosts_suffice = reply.hosts_suffice;
         (outlook.unfinished, outlook.concessions) = (reply.unfinished, reply.concessions);
         outlook

@@ -20,7 +20,7 @@ impl Order {
         }
     }
 
-    /// Sets how many nodes form a group. Viewleaders of version 0.5 can't run in the cluster afterwards.
+    /// Sets how many nodes form a group.
     pub fn set_group_size(size: GroupSize) -> Order {
         Order::new(Wire::SetGroupSize(size.to_string()))
     }

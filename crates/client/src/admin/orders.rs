@@ -87,7 +87,7 @@ impl Leaders {
         }
     }
 
-    /// A viewleader that has just reached the leader, and a ticket. Earlier versions give none, which is 0.
+    /// A viewleader that has just reached the leader, and a ticket.
     async fn draw_ticket(&self) -> Result<(LeadersClient<Channel>, u64), Error> {
         self.ask_viewleaders(|mut viewleader| async move {
             let request = self.request(v1::GetViewRequest { have_epoch: u64::MAX, linearizable: true });

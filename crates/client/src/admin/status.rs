@@ -36,8 +36,8 @@ pub struct ClusterStatus {
     pub catching_up: Vec<PartitionId>,
     /// Problems that an operator must solve, one line each.
     pub alarms: Vec<String>,
-    /// Is everything all right? `None` from viewleaders of an earlier version.
-    pub verdict: Option<Verdict>,
+    /// Is everything all right?
+    pub verdict: Verdict,
     /// The last minute, the oldest second first.
     pub traffic: Vec<TrafficSecond>,
 }
@@ -56,7 +56,7 @@ pub struct TrafficSecond {
 }
 
 /// The most important thing to know about a cluster.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Verdict {
     /// `fine`, `care` (users notice nothing yet) or `bad`.
     pub level: String,
@@ -116,7 +116,7 @@ pub struct NodeStatus {
 /// if the leader has not heard from it.
 pub type VerifiedAt = BTreeMap<NodeId, u64>;
 
-/// What the leading viewleader reports besides a [`ClusterStatus`]. Viewleaders of an earlier version leave parts empty.
+/// What the leading viewleader reports besides a [`ClusterStatus`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct StatusDetails {
@@ -200,7 +200,7 @@ impl TryFrom<v1::StatusReply> for ClusterStatus {
             under_replicated: partitions(reply.under_replicated),
             catching_up: partitions(reply.catching_up),
             alarms: reply.alarms,
-            verdict: reply.verdict.map(Into::into),
+            verdict: reply.verdict.unwrap_or_default().into(),
             traffic: reply.traffic.into_iter().map(Into::into).collect(),
         })
     }

@@ -3,8 +3,8 @@
 //! The file has two slots, each with a checksum, which are written in turn. If a write is torn, the previous marker is
 //! still there.
 //!
-//! A second copy of the checksum follows the slot if [`DurableMarker::limits_reuse`] is set. Version 0.2.0 neither reads nor
-//! writes these bytes, so they don't match a marker of that version.
+//! A second copy of the checksum follows the slot if [`DurableMarker::limits_reuse`] is set. Version 0.2.0 didn't write
+//! these bytes, so they don't match in a marker that it has left.
 
 use crate::EngineError;
 use std::fs::File;

@@ -220,7 +220,7 @@ fn a_file_that_is_missing_or_cut_is_damage() {
     }
 }
 
-/// Guards against chunks that can't be read or stay for good, and against locking earlier versions out without need.
+/// Guards against chunks that can't be read or stay for good, and against long values in a store that is still marked as format 1.
 #[test]
 fn format_1_lasts_until_a_long_value_is_written() {
     let directory = tempfile::tempdir().unwrap();

@@ -27,10 +27,10 @@ pub(crate) struct Change {
     revision: i64,
     #[prost(oneof = "Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     kind: Option<Kind>,
-    /// For a lease in a checkpoint: at least this much of its TTL had passed. Earlier versions ignore it.
+    /// For a lease in a checkpoint: at least this much of its TTL had passed.
     #[prost(int64, tag = "14")]
     age_ms: i64,
-    /// Earlier versions ignore this, too. So it comes with a kind of change that does nothing.
+    /// P57 (etcd's locks): the call that owns a key. It comes with a kind of change that does nothing.
     #[prost(message, optional, tag = "15")]
     owner: Option<Owner>,
 }

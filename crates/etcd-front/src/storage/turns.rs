@@ -3,8 +3,7 @@
 //! While the key `turns` exists, ordinary commits fail. The key lists the writers that wait, and the first has its
 //! turn. Each writer increments a counter as its heartbeat, and the others drop it from the list when that stops.
 //!
-//! Safety doesn't depend on the line: a writer that has lost its place, or a front of version 0.3 that knows no line,
-//! still can't commit on an old head.
+//! Safety doesn't depend on the line: a writer that has lost its place still can't commit on an old head.
 
 use bytes::Bytes;
 use client::{DeleteOutcome, Error, PutOutcome};

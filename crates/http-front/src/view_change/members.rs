@@ -167,7 +167,7 @@ mod tests {
             not_serving: Vec::new(),
             under_replicated: Vec::new(),
             catching_up: Vec::new(),
-            verdict: None,
+            verdict: client::Verdict::default(),
             traffic: Vec::new(),
             alarms: Vec::new(),
         }

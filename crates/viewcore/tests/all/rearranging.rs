@@ -166,7 +166,7 @@ fn plans_count_real_bytes() {
         heartbeats.add(NodeId(4), Heartbeat { report, ..Heartbeat::default() });
         Forecast::new(&state, &heartbeats, &BTreeSet::new(), Default::default()).moves.len()
     };
-    assert_eq!(planned(None, 8_000, 0, 0), 4, "nodes of 0.6 don't say what their data takes");
+    assert_eq!(planned(None, 8_000, 0, 0), 4, "the nodes have not measured their data yet");
     assert_eq!(planned(Some(16_000), 8_000, 0, 0), 6);
     assert_eq!(planned(Some(16_000), 2_000, 6_000, 0), 6);
     assert_eq!(planned(Some(16_000), 2_000, 0, 6_000), 6);

@@ -1,7 +1,7 @@
 //! Sends a page the largest and the busiest partitions, and the versions of the storage nodes.
 //!
 //! The viewleader asks the storage nodes with the visitor's permissions. Pages share the connections, which close with the last
-//! page. The events have a name, so pages of earlier versions ignore them.
+//! page.
 
 use crate::services::LeadersService;
 use bytes::Bytes;

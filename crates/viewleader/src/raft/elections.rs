@@ -26,7 +26,7 @@ const RETRY_PAUSE_MS: Range<u64> = 50..150;
 const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often a member that leads or can't vote checks whether this is still so.
 const IDLE_PAUSE: Duration = Duration::from_millis(250);
-/// openraft's own pre-vote is off. Members up to release 0.5 don't know its message, and this module has already won a pre-vote.
+/// openraft's own pre-vote is off, because this module has already won a pre-vote.
 const OPENRAFTS_PRE_VOTE: bool = false;
 
 /// Starts an election whenever there is no leader and this member can win. Returns when openraft has stopped.

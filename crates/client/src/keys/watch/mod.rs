@@ -91,7 +91,7 @@ impl Client {
     }
 
     /// Watches the heads of all [etcd namespaces](types::namespaces), beginning with their current values. A head may be reported
-    /// twice, and nodes of version 0.3 report other keys, too. An unavailable partition doesn't end this watch.
+    /// twice. An unavailable partition doesn't end this watch.
     ///
     /// # Errors
     /// As [`Client::watch`].
@@ -101,7 +101,7 @@ impl Client {
 
     /// Watches all keys for a backup, which reads it with [`Watch::next_batch`]. Neither an unavailable partition nor lost changes
     /// end this watch. After [`WatchEvent::Restarted`], the partition's next batch tells from where it continues. A TTL
-    /// comes as [`Lifetime::Until`](types::Lifetime::Until), which stays true however late it is read, unless the node is of version 0.4.
+    /// comes as [`Lifetime::Until`](types::Lifetime::Until), which stays true however late it is read.
     ///
     /// # Errors
     /// As [`Client::watch`].

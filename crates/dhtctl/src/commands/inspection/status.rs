@@ -78,7 +78,7 @@ pub(crate) fn health(status: &ClusterStatus, details: &StatusDetails) -> &'stati
 }
 
 fn users_notice(status: &ClusterStatus) -> bool {
-    status.verdict.as_ref().is_some_and(|verdict| verdict.level == "bad")
+    status.verdict.level == "bad"
 }
 
 fn has_leader(status: &ClusterStatus) -> bool {
@@ -118,7 +118,7 @@ fn level_text(details: &StatusDetails) -> String {
 fn status_text(status: &ClusterStatus, details: &StatusDetails, moves: &Moves, scheme: &str) -> String {
     let mut text = format!(
         "{}cluster {}, epoch {}: {}{}{}\n\nviewleaders\n{}\n\nstorage nodes{}\n{}\n\npartitions\n{}",
-        status.verdict.as_ref().map(verdict_text).unwrap_or_default(),
+        verdict_text(&status.verdict),
         status.cluster,
         status.epoch.0,
         health(status, details),
@@ -239,10 +239,13 @@ fn status_json(status: &ClusterStatus, details: &StatusDetails, moves: &Moves) -
         "fronts": fronts(details).map(|front| json!({ "address": front.address, "namespaces": namespaces(front) })).collect::<Vec<_>>(),
         "dead_fronts": details.dead_fronts,
         "backups": backups(details).map(|task| json!({ "target": task.name, "age_ms": task.age_ms })).collect::<Vec<_>>(),
-        "verdict": status.verdict.as_ref().map(|verdict| json!({
-            "level": verdict.level, "sentence": verdict.sentence, "meaning": verdict.meaning, "advice": verdict.advice,
-            "command": verdict.command, "afterwards": verdict.afterwards,
-        })),
+        "verdict": verdict_json(&status.verdict),
+    })
+}
+
+fn verdict_json(Verdict { level, sentence, meaning, advice, command, afterwards }: &Verdict) -> Value {
+    json!({
+        "level": level, "sentence": sentence, "meaning": meaning, "advice": advice, "command": command, "afterwards": afterwards,
     })
 }
 
@@ -278,14 +281,14 @@ pub(crate) mod tests {
             catching_up: vec![],
             alarms: vec!["n2 is gone".into()],
             traffic: vec![],
-            verdict: Some(Verdict {
+            verdict: Verdict {
                 level: "care".into(),
                 sentence: "n2 is dead. Nothing is lost.".into(),
                 meaning: "Users notice nothing.".into(),
                 advice: "If it won't come back, replace it:".into(),
                 command: "dhtctl node remove n2".into(),
                 afterwards: String::new(),
-            }),
+            },
         }
     }
 

@@ -140,8 +140,8 @@ fn order(setting: Setting) -> Result<(ClusterFlags, Order), Failure> {
     Ok((cluster, Order::from(&Operation::Configure(change))))
 }
 
-/// Name, value and meaning. `cluster set` accepts the names and values as they are printed. Earlier versions have no groups.
-fn rows(moves: &Moves, groups: Option<GroupSize>) -> impl Iterator<Item = (&'static str, String, String)> {
+/// Name, value and meaning. `cluster set` accepts the names and values as they are printed.
+fn rows(moves: &Moves, groups: GroupSize) -> impl Iterator<Item = (&'static str, String, String)> {
     let rate = moves.fill_bytes_per_second;
     let rate_meaning = match rate {
         0 => "no limit on how fast a node fills others".to_owned(),
@@ -149,7 +149,7 @@ fn rows(moves: &Moves, groups: Option<GroupSize>) -> impl Iterator<Item = (&'sta
     };
     let replace_after = humantime::format_duration(Duration::from_millis(moves.replace_after_ms)).to_string();
     let replace_meaning = format!("a node is replaced once it has been dead for {replace_after}");
-    let groups_meaning = |size: GroupSize| match size.nodes(moves.replication) {
+    let groups_meaning = match groups.nodes(moves.replication) {
         Some(nodes) => {
             format!("the replicas of a partition are within a group of {nodes} to {} nodes", 2 * u64::from(nodes) - 1)
         }
@@ -164,32 +164,32 @@ fn rows(moves: &Moves, groups: Option<GroupSize>) -> impl Iterator<Item = (&'sta
         ("moves-per-node", moves.moves_per_node.to_string(), {
             format!("a node sends or receives {} at a time", counted(moves.moves_per_node as usize, "replica"))
         }),
+        ("group-size", groups.to_string(), groups_meaning),
     ]
     .into_iter()
-    .chain(groups.map(|size| ("group-size", size.to_string(), groups_meaning(size))))
 }
 
-fn text(moves: &Moves, groups: Option<GroupSize>, level: ProtocolLevel) -> String {
+fn text(moves: &Moves, groups: GroupSize, level: ProtocolLevel) -> String {
     let cells: Vec<_> =
         rows(moves, groups).map(|(name, value, meaning)| vec![name.to_owned(), value, meaning]).collect();
     let paused = if moves.paused { "\n\nmoves are paused; start them with: dhtctl rebalance resume" } else { "" };
     format!("{}\n\nprotocol level: {level}{paused}", output::table(&["setting", "value", "meaning"], &cells))
 }
 
-fn json(moves: &Moves, groups: Option<GroupSize>, level: ProtocolLevel) -> Value {
+fn json(moves: &Moves, groups: GroupSize, level: ProtocolLevel) -> Value {
     json!({
         "epoch": moves.epoch.0,
         "replication": moves.replication,
         "replace_after_ms": moves.replace_after_ms,
         "rebalance_bytes_per_second": moves.fill_bytes_per_second,
         "moves_per_node": moves.moves_per_node,
-        "group_size": groups.map(|size| size.to_string()),
+        "group_size": groups.to_string(),
         "protocol_level": level.to_string(),
         "paused": moves.paused,
     })
 }
 
-fn raw(moves: &Moves, groups: Option<GroupSize>) -> Vec<String> {
+fn raw(moves: &Moves, groups: GroupSize) -> Vec<String> {
     rows(moves, groups).map(|(name, value, _)| format!("{name} {value}")).collect()
 }
 
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn settings_are_printed_as_they_are_set() {
         assert_eq!(
-            text(&moves(), Some(GroupSize::Auto), ProtocolLevel::V0_8),
+            text(&moves(), GroupSize::Auto, ProtocolLevel::V0_8),
             "  setting         value     meaning
   replication     3         3 replicas of each partition
   replace-after   1m30s     a node is replaced once it has been dead for 1m 30s
@@ -222,9 +222,9 @@ mod tests {
 protocol level: 0.8"
         );
         let unlimited = Moves { fill_bytes_per_second: 0, paused: true, ..moves() };
-        let shown = text(&unlimited, None, ProtocolLevel::V0_8);
+        let shown = text(&unlimited, GroupSize::Unlimited, ProtocolLevel::V0_8);
         assert!(shown.contains("no limit") && shown.ends_with("dhtctl rebalance resume"), "{shown}");
-        let typed = raw(&moves(), None);
+        let typed = raw(&moves(), GroupSize::Auto);
         assert_eq!(typed[1], "replace-after 1m30s");
         assert_eq!(daemon::settings::duration("1m30s"), Ok(Duration::from_secs(90)));
         assert_eq!(daemon::settings::size_bytes("67108864"), Ok(64 << 20));

@@ -38,7 +38,7 @@ pub(super) async fn await_all_right(context: &FaultContext<'_>) -> Result<Verdic
     tokio::time::sleep(POLL_INTERVAL).await;
     while began.elapsed() < UNDECIDED_MAX {
         context.cluster.check_processes()?;
-        last = context.cluster.leaders().status().await.ok().and_then(|status| status.verdict);
+        last = context.cluster.leaders().status().await.ok().map(|status| status.verdict);
         if let Some(verdict) = last.take_if(|verdict| verdict.level == "fine") {
             return Ok(verdict);
         }
@@ -50,10 +50,9 @@ pub(super) async fn await_all_right(context: &FaultContext<'_>) -> Result<Verdic
 /// Writes must work whatever this one verdict says. If it is all right, also without the servers that it allows to fail.
 pub(super) async fn take_at_its_word(
     context: &mut FaultContext<'_>,
-    verdict: Option<Verdict>,
+    verdict: Verdict,
     sick: &[usize],
 ) -> Result<String, Error> {
-    let verdict = verdict.ok_or_else(|| Error::Cluster("status has no verdict".to_owned()))?;
     if verdict.level == "fine" {
         return keep(context, &verdict, sick).await;
     }
@@ -75,7 +74,7 @@ pub(super) async fn check(context: &mut FaultContext<'_>, sick: &[usize]) -> Res
             return Err(Error::Cluster(format!("all keys were written, but status still says `{sentence} {meaning}`")));
         }
     }
-    take_at_its_word(context, Some(verdict), sick).await
+    take_at_its_word(context, verdict, sick).await
 }
 
 /// Stops what the verdict allows to fail, apart from the `sick` slots.
@@ -91,7 +90,7 @@ async fn listen(context: &FaultContext<'_>, counts: fn(&Verdict) -> bool) -> Res
     let (mut last, mut since) = (None::<Verdict>, began);
     while began.elapsed() < UNDECIDED_MAX {
         context.cluster.check_processes()?;
-        let now = context.cluster.leaders().status().await.ok().and_then(|status| status.verdict);
+        let now = context.cluster.leaders().status().await.ok().map(|status| status.verdict);
         if now.as_ref().map(|it| &it.sentence) != last.as_ref().map(|it| &it.sentence) {
             since = Instant::now();
         }

@@ -56,7 +56,7 @@ pub(super) async fn stalls(context: &mut FaultContext<'_>) -> Result<String, Err
         sleep(CALM).await;
     }
     let verdict = context.cluster.leaders().status().await?.verdict;
-    if verdict.as_ref().is_none_or(|verdict| verdict.level == "fine") {
+    if verdict.level == "fine" {
         return Err(Error::Cluster(format!("status is all right after three stalls of {name}")));
     }
     let checked = promise::take_at_its_word(context, verdict, &[target]).await?;

@@ -152,7 +152,7 @@ async fn watch_status(notes: Notes, leaders: Leaders) {
             if let Some(slot) = leader.and_then(|leader| facts.slot_at(&leader.address)) {
                 facts.leaders.note(now, slot);
             }
-            let verdict = status.and_then(|status| status.verdict);
+            let verdict = status.map(|status| status.verdict);
             facts
                 .verdicts
                 .note(now, verdict.map_or("no answer".to_owned(), |it| format!("{} {}", it.sentence, it.meaning)));

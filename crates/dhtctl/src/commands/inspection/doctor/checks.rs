@@ -147,7 +147,7 @@ fn cluster(status: &Result<ClusterStatus, String>, notices: &[String]) -> Check 
             ("unknown".to_owned(), vec![wrong(why.clone(), advice)])
         }
         Ok(status) => {
-            let verdict = status.verdict.iter().filter(|verdict| verdict.level != "fine").map(|verdict| {
+            let verdict = Some(&status.verdict).filter(|verdict| verdict.level != "fine").map(|verdict| {
                 let command =
                     if verdict.command.is_empty() { String::new() } else { format!(" `{}`.", verdict.command) };
                 let advice = format!("{}{command} {}", verdict.advice, verdict.afterwards).trim_end().to_owned();
@@ -162,7 +162,7 @@ fn cluster(status: &Result<ClusterStatus, String>, notices: &[String]) -> Check 
                 0 => "partitions are not assigned yet".to_owned(),
                 _ => format!("{lost} of {partitions} have lost their majority"),
             };
-            (summary, verdict.chain(alarms).chain(notices).chain(outgrown_partitions(status)).collect())
+            (summary, verdict.into_iter().chain(alarms).chain(notices).chain(outgrown_partitions(status)).collect())
         }
     };
     Check { name: "cluster", summary, findings }
@@ -332,8 +332,13 @@ mod tests {
         Server { name: name.into(), address: "h:1".into(), answer }
     }
 
+    fn all_right() -> ClusterStatus {
+        let verdict = client::Verdict { level: "fine".into(), ..Default::default() };
+        ClusterStatus { verdict, alarms: vec![], ..status() }
+    }
+
     fn wrong_checks(servers: Vec<Server>, now_s: u64) -> Vec<&'static str> {
-        let status = ClusterStatus { verdict: None, alarms: vec![], ..status() };
+        let status = all_right();
         let checks = all(&Facts { status: Ok(status), notices: vec![], servers, stores: BTreeMap::new(), now_s });
         checks.into_iter().filter(|check| !check.is_passed()).map(|check| check.name).collect()
     }
@@ -341,8 +346,7 @@ mod tests {
     /// Guards against a doctor that is silent about a notice, or fails because of one.
     #[test]
     fn a_notice_is_a_remark() {
-        let check =
-            cluster(&Ok(ClusterStatus { verdict: None, alarms: vec![], ..status() }), &["n4 has no zone".into()]);
+        let check = cluster(&Ok(all_right()), &["n4 has no zone".into()]);
         assert!(check.is_passed() && check.findings.iter().any(|finding| finding.what == "n4 has no zone"));
     }
 

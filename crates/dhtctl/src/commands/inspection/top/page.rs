@@ -126,10 +126,7 @@ impl<'a> Page<'a> {
 
     fn head_lines(self) -> Vec<Line<'static>> {
         let status = self.status;
-        let (sentence, style) = match &status.verdict {
-            Some(verdict) => (verdict.sentence.clone(), style_of(&verdict.level)),
-            None => ("the viewleaders don't say how the cluster is".to_owned(), Style::new()),
-        };
+        let (sentence, style) = (status.verdict.sentence.clone(), style_of(&status.verdict.level));
         let voting = status.members.iter().filter(|member| role(member).is_voting());
         let facts = format!(
             "epoch {}, {} partitions with {} replicas, {} of {} viewleaders",

@@ -58,7 +58,7 @@ pub(crate) async fn run(globals: &GlobalFlags, admin: &Admin, if_done: Option<&O
     let plan = Plan::new(&moves, &admin.status().await?);
     let json = || {
         let mut json = plan.json();
-        json["outlook"] = outlook.group_size.map(|_| outlook_json(&outlook)).into();
+        json["outlook"] = outlook_json(&outlook);
         json
     };
     print(globals.output, || plan.text() + &outlook_text(&outlook), json, || vec![plan.moves.to_string()])
@@ -284,7 +284,7 @@ pub(crate) mod tests {
             not_serving: vec![],
             under_replicated: vec![],
             catching_up: vec![],
-            verdict: None,
+            verdict: client::Verdict::default(),
             traffic: vec![],
             alarms: vec![],
         }

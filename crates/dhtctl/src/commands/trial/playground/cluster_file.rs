@@ -35,7 +35,7 @@ pub(crate) struct Process {
     pub(crate) grpc: String,
     /// `host:port`.
     pub(crate) http: String,
-    /// `host:port`, for clients of Redis. Only storage nodes have it, and not those of earlier versions.
+    /// `host:port`, for clients of Redis. Only storage nodes have it, and the file of an old playground may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) redis: Option<String>,
     /// `host:port`, for the tenants of a front.

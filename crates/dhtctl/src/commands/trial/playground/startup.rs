@@ -132,7 +132,7 @@ mod tests {
                 under_replicated: Vec::new(),
                 catching_up: Vec::new(),
                 alarms: Vec::new(),
-                verdict: None,
+                verdict: client::Verdict::default(),
                 traffic: Vec::new(),
             })
         };
