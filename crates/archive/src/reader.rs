@@ -10,9 +10,10 @@ use crate::pack::Pack;
 use crate::targets::Target;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use store::Backoff;
 use tokio::time::{Instant, sleep};
@@ -50,10 +51,6 @@ impl Reader {
         Ok(reader)
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Lists the target again, and reads the indexes of new packs.
     ///
     /// P46 (trouble is seen): it waits for a listing that can be trusted, so that no merged pack counts as missing.
@@ -62,15 +59,15 @@ impl Reader {
         let started = Instant::now();
         let mut backoff = LISTING_BACKOFF;
         let mut catalog = Catalog::clone(&self.catalog());
-        let absent = self.known().absent.clone();
+        let absent = self.known.lock().absent.clone();
         catalog.packs.retain(|name, _| !absent.contains(name));
         loop {
-            let own = self.known().own.clone();
+            let own = self.known.lock().own.clone();
             let listed = self.target.list().await?;
             let not_found = catalog.update(&self.target, &listed, &own).await?;
             let is_late = not_found.iter().any(|name| listed.contains_key(name));
             if !is_late && !catalog::shows_merge(&listed, &self.target.list().await?) {
-                let known = &mut *self.known();
+                let known = &mut *self.known.lock();
                 // Forget what this listing has settled. Entries that were added during the refresh stay for the next one.
                 known.own.written.retain(|name, _| !listed.contains_key(name) && !not_found.contains(name));
                 known.own.deleted.retain(|name| listed.contains_key(name) || !own.deleted.contains(name));
@@ -96,11 +93,11 @@ impl Reader {
     }
 
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
-        self.known().catalog.clone()
+        self.known.lock().catalog.clone()
     }
 
     pub(crate) fn history(&self) -> Arc<History> {
-        self.known().history.clone()
+        self.known.lock().history.clone()
     }
 
     /// `None` if the target has no archive.
@@ -121,7 +118,7 @@ impl Reader {
 
     /// The damage and losses that this reader has seen so far. Expired packs don't count as missing, because the upkeep deletes them.
     pub fn findings(&self) -> Findings {
-        let Known { catalog, damaged, .. } = &*self.known();
+        let Known { catalog, damaged, .. } = &*self.known.lock();
         let with_damage = damaged.iter().map(|(name, _)| name).filter(|name| catalog.packs.contains_key(*name));
         Findings {
             damaged: catalog.damaged.iter().chain(with_damage).cloned().collect(),
@@ -144,7 +141,7 @@ impl Reader {
     }
 
     pub(crate) fn note_damage(&self, blocks: impl IntoIterator<Item = BlockId>) {
-        let known = &mut *self.known();
+        let known = &mut *self.known.lock();
         known.damaged.extend(blocks);
         known.history = Arc::new(History::of(&known.catalog, &known.damaged));
     }
@@ -170,7 +167,7 @@ impl Reader {
         let name = pack.name().to_owned();
         match outcome {
             Err(Error::Missing(_)) => {
-                self.known().absent.insert(name);
+                self.known.lock().absent.insert(name);
             }
             Err(Error::Damaged(_)) => {
                 self.change_catalog(|catalog| {
@@ -193,7 +190,7 @@ impl Reader {
 
     async fn change_catalog(&self, change: impl FnOnce(&mut Catalog)) {
         let _alone = self.refreshing.lock().await;
-        let known = &mut *self.known();
+        let known = &mut *self.known.lock();
         change(Arc::make_mut(&mut known.catalog));
         known.history = Arc::new(History::of(&known.catalog, &known.damaged));
     }
@@ -214,7 +211,7 @@ impl Reader {
 
     /// Writes a pack, and remembers it. So the next refresh finds the pack even if the listing is late.
     pub(crate) async fn write(&self, name: &str, pack: &Bytes) -> Result<(), Error> {
-        let remember = || self.known().own.written.insert(name.to_owned(), pack.len() as u64);
+        let remember = || self.known.lock().own.written.insert(name.to_owned(), pack.len() as u64);
         remember();
         let outcome = self.target.write(name, pack).await;
         // A refresh during the write may have looked for the pack too early, and forgotten it.
@@ -224,9 +221,9 @@ impl Reader {
 
     /// Deletes a pack, and remembers that. So the next refresh leaves the pack out even if the listing is late.
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
-        self.known().absent.insert(name.to_owned());
+        self.known.lock().absent.insert(name.to_owned());
         self.target.delete(name).await?;
-        let own = &mut self.known().own;
+        let own = &mut self.known.lock().own;
         own.written.remove(name);
         own.deleted.insert(name.to_owned());
         Ok(())
@@ -235,7 +232,7 @@ impl Reader {
     /// P46 (trouble is seen): whether an old pack has gone that this process has not deleted, as when a volume is unmounted.
     pub(crate) async fn has_lost_oldest_pack(&self) -> Result<bool, Error> {
         let is_being_deleted = |pack: &Pack| {
-            let known = self.known();
+            let known = self.known.lock();
             known.absent.contains(pack.name()) || known.own.deleted.contains(pack.name())
         };
         let catalog = self.catalog();
@@ -243,7 +240,7 @@ impl Reader {
             match self.target.insist(pack.name(), catalog.packs.keys(), || self.target.read(pack.name(), 0..1)).await {
                 Err(Error::Missing(_)) if is_being_deleted(&pack) => {}
                 Err(Error::Missing(name)) => {
-                    let is_newly_absent = self.known().absent.insert(name);
+                    let is_newly_absent = self.known.lock().absent.insert(name);
                     return Ok(is_newly_absent);
                 }
                 Ok(_) => return Ok(false),
@@ -259,7 +256,7 @@ impl Reader {
             }
         }
         // No pack of the catalog is left. That is no loss if this process has merged them: the catalog may lack the merged pack.
-        let known = self.known();
+        let known = self.known.lock();
         Ok(!catalog.packs.keys().any(|name| known.own.deleted.contains(name)))
     }
 
@@ -398,7 +395,7 @@ impl Reader {
             }
             let check = |pack| async move { self.blocks_of(&pack).await.map(drop) };
             stream::iter(packs).map(check).buffer_unordered(CHECKS_AT_ONCE).try_collect::<()>().await?;
-            let absent = self.known().absent.clone();
+            let absent = self.known.lock().absent.clone();
             if !absent.is_empty() {
                 checked.retain(|name| !absent.contains(name));
                 self.refresh().await?;

@@ -6,10 +6,11 @@
 
 use daemon::gate::Principal;
 use dispatcher::{Backoff, Dispatcher, Operation, Patience};
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -55,10 +56,6 @@ impl Outages {
         Outages { dispatcher, stop, states: Mutex::default() }
     }
 
-    fn states(&self) -> MutexGuard<'_, FxHashMap<PartitionId, State>> {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Begins to probe these partitions, unless they have just answered or are being probed.
     pub(crate) fn probe(self: &Arc<Self>, principal: &Principal, partitions: &BTreeSet<PartitionId>) {
         self.begin(principal, partitions.iter().copied(), Reason::Command);
@@ -66,7 +63,7 @@ impl Outages {
 
     /// The probes of these partitions that have no answer yet.
     pub(crate) fn open_probes(&self, partitions: &BTreeSet<PartitionId>) -> Vec<(PartitionId, Probe)> {
-        let mut states = self.states();
+        let mut states = self.states.lock();
         let open = |partition: &PartitionId| {
             let State::Probed { probe, needed_at } = states.get_mut(partition)? else { return None };
             *needed_at = Instant::now();
@@ -76,7 +73,7 @@ impl Outages {
     }
 
     fn begin(self: &Arc<Self>, principal: &Principal, partitions: impl Iterator<Item = PartitionId>, reason: Reason) {
-        let (mut states, now) = (self.states(), Instant::now());
+        let (mut states, now) = (self.states.lock(), Instant::now());
         for partition in partitions {
             match states.get(&partition) {
                 Some(State::Probed { .. }) => continue,
@@ -111,18 +108,18 @@ impl Outages {
             let answered = self.dispatcher.call(principal, Operation::position_of(partition), patience).await;
             // A refusal of the question says nothing against the partition.
             if answered.result.err().is_none_or(|it| matches!(it.code, ErrorCode::Invalid | ErrorCode::Refused)) {
-                self.states().insert(partition, State::AnsweredAt(Instant::now()));
+                self.states.lock().insert(partition, State::AnsweredAt(Instant::now()));
                 return;
             }
             if !self.is_needed(partition) || !backoff.pause().await {
-                self.states().remove(&partition);
+                self.states.lock().remove(&partition);
                 return;
             }
         }
     }
 
     fn is_needed(&self, partition: PartitionId) -> bool {
-        matches!(self.states().get(&partition), Some(State::Probed { needed_at, .. }) if needed_at.elapsed() < UNNEEDED)
+        matches!(self.states.lock().get(&partition), Some(State::Probed { needed_at, .. }) if needed_at.elapsed() < UNNEEDED)
     }
 
     fn sharing_a_node_with(&self, partition: PartitionId) -> Vec<PartitionId> {

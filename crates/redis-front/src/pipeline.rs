@@ -18,8 +18,9 @@ use crate::steps::inspected;
 use crate::traffic::Traffic;
 use dispatcher::memory::Held;
 use futures::stream::{self, BoxStream, StreamExt};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use types::PartitionId;
 
 /// Values of more bytes are not worth reading twice.
@@ -44,10 +45,6 @@ struct Setbacks {
 impl Pipeline {
     pub(crate) fn new(traffic: Arc<Traffic>) -> Pipeline {
         Pipeline { traffic, setbacks: Mutex::default() }
-    }
-
-    fn setbacks(&self) -> MutexGuard<'_, Setbacks> {
-        self.setbacks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The replies to these commands. Nothing happens while the stream is not polled.
@@ -85,7 +82,7 @@ impl Run {
 
     async fn answer_several(&mut self) -> Option<Answer> {
         {
-            let mut setbacks = self.pipeline.setbacks();
+            let mut setbacks = self.pipeline.setbacks.lock();
             if setbacks.one_by_one > 0 {
                 setbacks.one_by_one -= 1;
                 return None;
@@ -94,7 +91,7 @@ impl Run {
         let (access, commands) = self.queue.sharing(&self.pipeline.traffic)?;
         let count = commands.len();
         let Attempted { replies, memory, was_wasteful } = Box::pin(attempt(&self.gateway, access, commands)).await;
-        let mut setbacks = self.pipeline.setbacks();
+        let mut setbacks = self.pipeline.setbacks.lock();
         if was_wasteful || replies.len() < count {
             setbacks.one_by_one = count << setbacks.recent;
             setbacks.recent = DOUBLINGS_MAX.min(setbacks.recent + 1);

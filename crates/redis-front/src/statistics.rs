@@ -2,8 +2,9 @@
 
 use crate::gateway::Gateway;
 use dispatcher::KeyCount;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -40,14 +41,10 @@ impl Statistics {
         self.commands.fetch_add(1, Relaxed);
     }
 
-    fn keys(&self) -> MutexGuard<'_, Keys> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sections of `INFO`. What is not known is left out.
     pub(crate) fn sections(&self) -> String {
         let memory = daemon::resident_bytes().map(|bytes| format!("used_memory:{bytes}\r\n")).unwrap_or_default();
-        let counts = self.keys().count.into_iter().flat_map(|count| count.by_database).enumerate();
+        let counts = self.keys.lock().count.into_iter().flat_map(|count| count.by_database).enumerate();
         let counts = counts.filter(|(number, keys)| *number == 0 || *keys > 0);
         let databases: Vec<_> = counts.map(|(number, keys)| format!("db{number}:keys={keys}\r\n")).collect();
         format!(
@@ -64,17 +61,17 @@ impl Statistics {
 
 /// Counts the keys again if that is due.
 pub(crate) async fn recount(statistics: Arc<Statistics>, gateway: Arc<Gateway>) {
-    if gateway.check_user().is_err() || std::mem::replace(&mut statistics.keys().is_resting, true) {
+    if gateway.check_user().is_err() || std::mem::replace(&mut statistics.keys.lock().is_resting, true) {
         return;
     }
     let (counted, counting) = tokio::sync::oneshot::channel::<()>();
     tokio::spawn(async move {
         let began = Instant::now();
         let count = gateway.count_keys().await.ok();
-        statistics.keys().count = count;
+        statistics.keys.lock().count = count;
         drop((gateway, counted));
         tokio::time::sleep(began.elapsed() * COUNT_PAUSE_FACTOR).await;
-        statistics.keys().is_resting = false;
+        statistics.keys.lock().is_resting = false;
     });
     let _perhaps_late = timeout(COUNT_WAIT_MAX, counting).await;
 }

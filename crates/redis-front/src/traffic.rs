@@ -1,10 +1,11 @@
 //! What the pipelines of a node are doing. A run looks here before it locks keys or adds work that would slow the others down.
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::{FxBuildHasher, FxHashMap};
 use std::collections::hash_map::Entry;
 use std::hash::BuildHasher;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 #[derive(Default)]
 pub(crate) struct Traffic(Mutex<Counts>);
@@ -24,7 +25,7 @@ pub(crate) struct Counted {
 
 impl Traffic {
     pub(crate) fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Counts a run that writes these keys.

@@ -6,10 +6,11 @@
 
 use crate::outages::Outages;
 use daemon::gate::Principal;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use types::PartitionId;
@@ -59,15 +60,11 @@ impl Waits {
         Waits { outages, is_pipelining: AtomicBool::new(false), times: Mutex::new(Times::of_new_pipeline()) }
     }
 
-    fn times(&self) -> MutexGuard<'_, Times> {
-        self.times.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Call this before each command or run.
     pub(crate) fn set_pipelining(&self, is_pipelining: bool) {
         self.is_pipelining.store(is_pipelining, Ordering::Relaxed);
         if is_pipelining {
-            let mut times = self.times();
+            let mut times = self.times.lock();
             if times.last_wait_ended.elapsed() > STALL {
                 *times = Times::of_new_pipeline();
             }
@@ -80,7 +77,7 @@ impl Waits {
 
     /// How long the next pipelined call may take.
     pub(crate) fn wait_max(&self) -> Duration {
-        match self.times().recent_waits_in_vain() {
+        match self.times.lock().recent_waits_in_vain() {
             0 => WAIT_MAX,
             1 => SECOND_WAIT_MAX,
             _ => HURRIED_WAIT_MAX,
@@ -105,7 +102,7 @@ impl Waits {
             return Vec::new();
         }
         let (pipeline_began, wait_max) = {
-            let times = self.times();
+            let times = self.times.lock();
             (times.pipeline_began, if times.recent_waits_in_vain() == 0 { WAIT_MAX } else { HURRIED_WAIT_MAX })
         };
         let mut silent = Vec::new();
@@ -117,7 +114,7 @@ impl Waits {
             }
             silent.extend((!probe.ended.is_cancelled()).then_some(partition));
         }
-        let mut times = self.times();
+        let mut times = self.times.lock();
         times.last_wait_ended = Instant::now();
         if !silent.is_empty() {
             // All refusals together are one wait.
@@ -137,7 +134,7 @@ impl Waits {
         let (began, mut call) = (Instant::now(), pin!(call));
         loop {
             if let Ok(result) = timeout(STALL, &mut call).await {
-                let mut times = self.times();
+                let mut times = self.times.lock();
                 times.last_wait_ended = Instant::now();
                 if result.is_err() && began.elapsed() > 2 * STALL {
                     let count = times.recent_waits_in_vain().saturating_add(1);

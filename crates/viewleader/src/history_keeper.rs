@@ -1,7 +1,8 @@
 //! Keeps this member's [`History`] up to date, and provides the clock for its timestamps.
 
 use crate::raft::Group;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use tokio::time::Instant;
 use types::View;
 use viewcore::{Heartbeat, History};
@@ -55,7 +56,7 @@ impl HistoryKeeper {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     /// Milliseconds since 1970. Unlike the wall clock, it never jumps.

@@ -9,9 +9,10 @@
 
 use crate::{Config, Error};
 use daemon::DataDirectory;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use types::ClusterId;
 use types::view::unknown_address;
 
@@ -304,7 +305,7 @@ impl Identity {
 
     /// The last known addresses of all members.
     pub(crate) fn members(&self) -> BTreeMap<MemberId, String> {
-        self.stored().members()
+        self.stored.lock().members()
     }
 
     pub(crate) fn set_members(&self, members: BTreeMap<MemberId, String>) -> Result<(), Error> {
@@ -313,7 +314,7 @@ impl Identity {
 
     /// The address that a member has announced after a move, if any.
     pub(crate) fn moved_to(&self, member: MemberId) -> Option<String> {
-        self.stored().moved.get(&member).cloned()
+        self.stored.lock().moved.get(&member).cloned()
     }
 
     pub(crate) fn set_moved(&self, member: MemberId, address: String) -> Result<(), Error> {
@@ -322,12 +323,12 @@ impl Identity {
 
     /// Where to look for the other members after a move. May be empty.
     pub(crate) fn moved_peers(&self) -> Vec<String> {
-        self.stored().moved_peers.clone()
+        self.stored.lock().moved_peers.clone()
     }
 
     /// The cluster; [`ClusterId::NONE`] until it is known.
     pub(crate) fn cluster(&self) -> ClusterId {
-        let digits = self.stored().cluster.clone();
+        let digits = self.stored.lock().cluster.clone();
         let number = digits.and_then(|digits| u128::from_str_radix(&digits, 16).ok());
         number.map_or(ClusterId::NONE, ClusterId)
     }
@@ -338,7 +339,7 @@ impl Identity {
 
     /// The data directory that another member had at the first contact.
     pub(crate) fn met(&self, member: MemberId) -> Option<DirectoryId> {
-        self.stored().met.get(&member).copied()
+        self.stored.lock().met.get(&member).copied()
     }
 
     /// Records another member's data directory at the first contact, durably. Later, checks that it is still the same.
@@ -357,7 +358,7 @@ impl Identity {
 
     /// Whether this member has a log.
     pub(crate) fn has_begun(&self) -> bool {
-        self.stored().begun
+        self.stored.lock().begun
     }
 
     pub(crate) fn set_begun(&self) -> Result<(), Error> {
@@ -369,12 +370,8 @@ impl Identity {
         self.change(|stored| stored.removed = true)
     }
 
-    fn stored(&self) -> MutexGuard<'_, Stored> {
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn change(&self, edit: impl FnOnce(&mut Stored)) -> Result<(), Error> {
-        let mut stored = self.stored();
+        let mut stored = self.stored.lock();
         let mut changed = stored.clone();
         edit(&mut changed);
         if changed != *stored {

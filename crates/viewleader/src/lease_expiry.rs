@@ -4,7 +4,8 @@
 //! suspended may not know yet that another member leads. Its proposals do no harm, because the group checks each expiry again.
 
 use crate::raft::Group;
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -76,7 +77,7 @@ impl LeaseExpiry {
     /// Brings the clock up to date, and calls `then` with the clock, its time and the leases.
     fn with_clock<T>(&self, group: &Group, then: impl FnOnce(&mut LeaseClock, u64, &Leases) -> T) -> T {
         let table = group.lock_table().read();
-        let (clock, time) = &mut *self.clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let (clock, time) = &mut *self.clock.lock();
         // The time must be read after the leases. Otherwise the TTL of a new renewal would start too early.
         let now_ms = time.advance(self.began.elapsed().as_millis() as u64);
         clock.observe(now_ms, table.leases());

@@ -1,8 +1,9 @@
 //! Connections to the other members that stay open between calls.
 
 use crate::Network;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tls::Identity;
 use tonic::transport::Channel;
 
@@ -31,13 +32,13 @@ impl MemberChannels {
 
     /// The next call to this address gets a new connection.
     pub(crate) fn forget(&self, address: &str) {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).channels.remove(address);
+        self.open.lock().channels.remove(address);
     }
 
     /// # Errors
     /// One line that names the invalid address.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, String> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         // A new member uses its host's certificate until it has its own, and a host may not forward the requests of users.
         let identity = self.network.identity();
         if open.identity != identity {
@@ -65,12 +66,12 @@ mod tests {
 
     impl Network for Recorder {
         fn channel(&self, address: &str) -> Result<Channel, String> {
-            self.opened.lock().unwrap().extend(self.identity());
+            self.opened.lock().extend(self.identity());
             HostNetwork::default().channel(address)
         }
 
         fn identity(&self) -> Option<Identity> {
-            Some(self.identity.lock().unwrap().clone())
+            Some(self.identity.lock().clone())
         }
     }
 
@@ -82,11 +83,11 @@ mod tests {
         let network = Arc::new(Recorder { identity: Mutex::new(identities[0].clone()), opened: Mutex::default() });
         let channels = MemberChannels::new(network.clone());
         for identity in &identities {
-            *network.identity.lock().unwrap() = identity.clone();
+            *network.identity.lock() = identity.clone();
             for _ in 0..2 {
                 channels.channel("127.0.0.1:1").unwrap();
             }
         }
-        assert_eq!(*network.opened.lock().unwrap(), identities);
+        assert_eq!(*network.opened.lock(), identities);
     }
 }

@@ -3,8 +3,9 @@
 //! Views share most of their memory, so keeping them costs little.
 
 use crate::raft::Group;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use types::View;
 
 const VIEWS_MAX: usize = 100;
@@ -31,12 +32,8 @@ impl RecentViews {
         views
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<View>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn add(&self, view: Arc<View>) {
-        let mut views = self.lock();
+        let mut views = self.0.lock();
         if views.back().is_some_and(|newest| newest.epoch >= view.epoch) {
             return;
         }
@@ -48,7 +45,7 @@ impl RecentViews {
 
     /// The view of this epoch, if it is one of the latest.
     pub(crate) fn find(&self, epoch: u64) -> Option<Arc<View>> {
-        let views = self.lock();
+        let views = self.0.lock();
         let place = views.binary_search_by_key(&epoch, |view| view.epoch.0).ok()?;
         views.get(place).cloned()
     }

@@ -4,8 +4,9 @@
 
 use daemon::DataDirectory;
 use daemon::agreed_clock::AgreedClock;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -38,10 +39,6 @@ impl TaskKeeper {
         TaskKeeper { known, changed: Arc::default(), agreed_clock, began: Instant::now() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, (Roster, Programs)> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The steady clock. The leader's task uses it too.
     pub(crate) fn now_ms(&self) -> u64 {
         CLOCK_BEGINS_MS + self.began.elapsed().as_millis() as u64
@@ -53,7 +50,7 @@ impl TaskKeeper {
 
     /// P62 (lasting knowledge): called when this member begins to lead. Returns the notes of earlier leaders, and the present moment.
     pub(crate) fn recall(&self) -> (Notes, Moment) {
-        let ((roster, programs), now) = (&mut *self.lock(), self.moment());
+        let ((roster, programs), now) = (&mut *self.known.lock(), self.moment());
         let notes = stored_notes(roster);
         programs.recall(&notes, now);
         (notes, now)
@@ -80,7 +77,7 @@ impl TaskKeeper {
 
     /// How the servers were started, as the last leader has noted it.
     pub(crate) fn starts(&self) -> Starts {
-        stored_notes(&self.lock().0).starts
+        stored_notes(&self.known.lock().0).starts
     }
 
     fn change_notes(&self, change: impl FnOnce(&mut Notes, &Programs)) {
@@ -95,7 +92,7 @@ impl TaskKeeper {
 
     /// Calls `change` with the agreed time. `change` returns whether it has changed the roster, which is then saved.
     fn change(&self, change: impl FnOnce(&mut Roster, &mut Programs, u64) -> bool) {
-        let (roster, programs) = &mut *self.lock();
+        let (roster, programs) = &mut *self.known.lock();
         if change(roster, programs, self.agreed_clock.now_ms()) {
             self.changed.notify_one();
         }
@@ -117,12 +114,12 @@ impl TaskKeeper {
     }
 
     pub(crate) fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(&self.lock().0).expect("a roster has only numbers and text")
+        serde_json::to_vec(&self.known.lock().0).expect("a roster has only numbers and text")
     }
 
     /// The running programs, and the tasks that are not done: see [`Programs::tasks`].
     pub(crate) fn survey(&self, has_listened: bool) -> (Vec<Program>, Vec<Task>) {
-        let ((roster, programs), now_ms) = (&*self.lock(), self.now_ms());
+        let ((roster, programs), now_ms) = (&*self.known.lock(), self.now_ms());
         (
             programs.running(now_ms).into_iter().cloned().collect(),
             programs.tasks(roster, (now_ms, self.agreed_clock.now_ms()), has_listened),
@@ -131,7 +128,7 @@ impl TaskKeeper {
 
     /// See [`Programs::dead_fronts`].
     pub(crate) fn dead_fronts(&self) -> Vec<String> {
-        self.lock().1.dead_fronts(self.now_ms())
+        self.known.lock().1.dead_fronts(self.now_ms())
     }
 
     /// Saves the roster after each change, until `stop` is cancelled.

@@ -6,9 +6,10 @@
 
 use crate::network::read_ahead::ReadAhead;
 use futures::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::Context;
 use std::time::{Duration, Instant};
 use tls::Peer;
@@ -59,7 +60,7 @@ impl Places {
 
     fn lock(&self) -> MutexGuard<'_, Taken> {
         // Nothing that runs under the lock leaves the places half-changed.
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.taken.lock()
     }
 
     /// A place for a new connection. If necessary, this closes another connection and waits until it has ended.

@@ -3,10 +3,11 @@
 //! Those of the `metrics` crate keep each value until the next scrape. These only add to two numbers, whatever the load, and
 //! `/metrics` shows them in the same way.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The upper ends of the buckets, in seconds. All histograms of durations use them.
@@ -68,7 +69,7 @@ static FAMILIES: Mutex<BTreeMap<&'static str, Family>> = Mutex::new(BTreeMap::ne
 
 /// The histogram with this name and label. It is in `/metrics` from now on. The name ends with `_seconds`.
 pub fn durations(name: &'static str, help: &'static str, label: &'static str) -> Arc<Durations> {
-    let mut families = FAMILIES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut families = FAMILIES.lock();
     let family = families.entry(name).or_default();
     family.help = help;
     family.members.entry(label).or_default().clone()
@@ -76,7 +77,7 @@ pub fn durations(name: &'static str, help: &'static str, label: &'static str) ->
 
 /// All histograms in the Prometheus text format.
 pub(crate) fn render() -> String {
-    let families = FAMILIES.lock().unwrap_or_else(PoisonError::into_inner);
+    let families = FAMILIES.lock();
     let mut text = String::new();
     for (name, family) in families.iter() {
         // Writing to a String never fails.

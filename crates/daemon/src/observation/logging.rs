@@ -3,8 +3,9 @@
 use crate::Error;
 use crate::observation::log_queue::LogQueue;
 use crate::plain_text::{escape_json, escape_line};
+use parking_lot::Mutex;
 use std::io::{self, Write};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tracing::field::Field;
 use tracing_subscriber::field::MakeExt;
@@ -100,7 +101,7 @@ pub fn troubles() -> Vec<Trouble> {
         None if queue.blocked_for() < BLOCKED_MAX => None,
         None => Some("nobody reads its log, so lines will be dropped; check the log collector".to_owned()),
     });
-    let error = LAST_ERROR.lock().unwrap_or_else(PoisonError::into_inner).clone().filter(|(_, at)| is_recent(at));
+    let error = LAST_ERROR.lock().clone().filter(|(_, at)| is_recent(at));
     let error = error.map(|(message, _)| format!("it has logged an error within the last 10 min: {message}"));
     unread.into_iter().chain(error).map(|what| Severity::Notice.because(what)).collect()
 }
@@ -111,8 +112,7 @@ impl<S: tracing::Subscriber> Layer<S> for LastError {
     fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
         event.record(&mut |field: &Field, value: &dyn std::fmt::Debug| {
             if field.name() == "message" {
-                *LAST_ERROR.lock().unwrap_or_else(PoisonError::into_inner) =
-                    Some((format!("{value:?}"), Instant::now()));
+                *LAST_ERROR.lock() = Some((format!("{value:?}"), Instant::now()));
             }
         });
     }
@@ -198,14 +198,15 @@ fn fields() -> impl for<'writer> FormatFields<'writer> + Send + Sync + 'static {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::{Arc, Mutex};
+    use parking_lot::Mutex;
+    use std::sync::Arc;
 
     #[derive(Clone, Default)]
     struct Lines(Arc<Mutex<Vec<u8>>>);
 
     impl Write for Lines {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().write(bytes)
+            self.0.lock().write(bytes)
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -235,17 +236,17 @@ mod tests {
         tracing::subscriber::with_default(subscriber, || {
             tracing::info!(why = %"x\nERROR fake \x1b[2J", count = 3, "a {} broke", "str\u{9b}eam");
         });
-        let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
+        let text = String::from_utf8(lines.0.lock().clone()).unwrap();
         assert!(text.ends_with("a str\\u{9b}eam broke why=x\\nERROR fake \\u{1b}[2J count=3\n"), "{text}");
         assert_eq!(text.lines().count(), 1, "{text}");
 
-        lines.0.lock().unwrap().clear();
+        lines.0.lock().clear();
         let written = lines.clone();
         let layer = tracing_subscriber::fmt::layer().json().with_writer(move || PlainJson(written.clone()));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
             tracing::info!(why = "\u{9b}2J\u{202e}");
         });
-        let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
+        let text = String::from_utf8(lines.0.lock().clone()).unwrap();
         assert!(text.ends_with("}\n") && text.contains(r#""why":"\u009b2J\u202e""#), "{text}");
     }
 }

@@ -1,8 +1,9 @@
 //! P30 (agreed time): the time of day of a server. [`types::clocks`] decides; this reads the machine's clocks for it, and
 //! turns its questions and answers into messages.
 
+use parking_lot::Mutex;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use types::clocks::{ClockReading, Clocks, LocalTime, Time};
 use types::{NodeId, View};
@@ -37,7 +38,7 @@ pub struct AgreedClock {
 impl AgreedClock {
     fn with<T>(&self, work: impl FnOnce(&mut Clocks, LocalTime) -> T) -> T {
         // Nothing that runs under the lock leaves the clocks half-changed.
-        let mut clocks = self.known.clocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clocks = self.known.clocks.lock();
         let wall_clock_ms = (self.wall_clock)().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         work(
             &mut clocks,

@@ -15,13 +15,13 @@
 //! before it stores anything of a higher level. Earlier versions then refuse the directory, instead of calling it damaged.
 
 use crate::Error;
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, Mode, flock};
 use rustix::process::umask;
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use types::ProtocolLevel;
 
 const LOCK_FILE: &str = "LOCK";
@@ -92,7 +92,7 @@ impl DataDirectory {
 
     /// The highest protocol level that the directory was marked with.
     pub fn level(&self) -> ProtocolLevel {
-        *self.level.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.level.lock()
     }
 
     /// The level that the server of this directory announces. A `hold` has no effect once the directory has a higher level.
@@ -106,7 +106,7 @@ impl DataDirectory {
     /// # Errors
     /// [`Error::Io`].
     pub fn raise_level(&self, level: ProtocolLevel) -> Result<(), Error> {
-        let mut marked = self.level.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut marked = self.level.lock();
         if level > *marked {
             write_atomically(&self.path.join(FORMAT_FILE), format!("{}\n", level.format()).as_bytes())?;
             *marked = level;

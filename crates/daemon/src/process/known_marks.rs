@@ -4,8 +4,9 @@
 //! A server that loses marks can only prove less, so an error here is logged and ends nothing.
 
 use crate::DataDirectory;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -42,7 +43,7 @@ impl KnownMarks {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, LogMark>> {
         // Nothing that runs under the lock leaves the marks half-changed.
-        self.0.marks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.marks.lock()
     }
 
     /// A node has confirmed this mark. The position 0 says nothing: the log is still empty.

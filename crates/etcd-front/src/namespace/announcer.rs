@@ -2,8 +2,9 @@
 
 use super::shared::{Published, Snapshot};
 use crate::machine::{Audience, StreamId, Watchers};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
 /// How many changes are announced before other tasks can run.
@@ -30,12 +31,8 @@ pub(crate) struct Listener {
 }
 
 impl Announcer {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn listen(self: &Arc<Self>) -> Listener {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let wakeup = Arc::new(Notify::new());
         let stream = inner.last_stream + 1;
         inner.last_stream = stream;
@@ -48,17 +45,17 @@ impl Announcer {
             let newest = published.borrow_and_update().clone();
             match newest {
                 Ok(snapshot) => self.announce(&snapshot).await,
-                Err(_) => self.lock().wake_all(),
+                Err(_) => self.0.lock().wake_all(),
             }
         }
     }
 
     async fn announce(&self, Snapshot { head, state, .. }: &Snapshot) {
-        let next = self.lock().audience.revision() + 1;
+        let next = self.0.lock().audience.revision() + 1;
         let mut changes = state.keys.changes_since(next).peekable();
         loop {
             {
-                let mut inner = self.lock();
+                let mut inner = self.0.lock();
                 let is_other_namespace = inner.namespace != Some(head.id);
                 inner.namespace = Some(head.id);
                 if is_other_namespace || next < state.keys.events_from() {
@@ -106,14 +103,14 @@ impl Listener {
 
     /// As [`Watchers::begin_round`], for watchers of the namespace with this ID.
     pub(crate) fn begin_round(&self, watchers: &mut Watchers, namespace: u64) -> bool {
-        let mut inner = self.announcer.lock();
+        let mut inner = self.announcer.0.lock();
         inner.namespace == Some(namespace) && watchers.begin_round(&mut inner.audience, self.stream)
     }
 }
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        let mut inner = self.announcer.lock();
+        let mut inner = self.announcer.0.lock();
         inner.audience.remove(self.stream);
         inner.wakeups.remove(&self.stream);
     }

@@ -12,7 +12,7 @@ use crate::refusal::Refusal;
 use crate::storage::{Credential, Error, Head, Log, Name};
 use client::Found;
 use futures::FutureExt;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -70,7 +70,7 @@ impl Namespace {
     pub(crate) fn note_head(&self, head: &Found) {
         self.shared.tail.note_head(head);
         self.shared.note_version(head.version.0);
-        *self.shared.heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.shared.heard_at.lock() = Instant::now();
     }
 
     /// Whether it is being loaded, or has a lease to end.

@@ -6,8 +6,9 @@
 use super::uptime::{COUNTED_WAIT, Running, Uptime, Uptimes};
 use crate::machine::State;
 use crate::storage::{Head, Log, Position};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Time for a front that has the namespace in memory to end a lease itself.
 const GRACE_MS: i64 = 3_000;
@@ -100,12 +101,8 @@ impl LeaseTime {
         LeaseTime { uptime: uptimes.of(log), known: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn change(&self, change: impl FnOnce(&mut Known, i64)) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let now_ms = self.uptime.now_ms() - known.skipped_ms;
         change(&mut known, now_ms);
         let is_needed = known.wakes_at_ms.is_some() || known.has_leases_in_memory;
@@ -117,7 +114,7 @@ impl LeaseTime {
     }
 
     pub(super) fn now_ms(&self) -> i64 {
-        self.uptime.now_ms() - self.known().skipped_ms
+        self.uptime.now_ms() - self.known.lock().skipped_ms
     }
 
     /// Waits for the store. A long wait hardly counts, so that no lease ends while its grant is being committed. Only the writer may
@@ -179,11 +176,11 @@ impl LeaseTime {
     /// Whether a lease should have ended while the namespace is not loaded.
     pub(crate) fn is_due(&self) -> bool {
         let now_ms = self.now_ms();
-        self.known().wakes_at_ms.is_some_and(|ms| ms <= now_ms)
+        self.known.lock().wakes_at_ms.is_some_and(|ms| ms <= now_ms)
     }
 
     pub(super) fn sightings(&self) -> Sightings {
-        self.known().sightings.clone()
+        self.known.lock().sightings.clone()
     }
 
     /// The front can't load the namespace, and perhaps no front can. So all time up to the next load doesn't count.
@@ -209,7 +206,7 @@ impl LeaseTime {
     pub(super) fn is_vague(&self, state: &State) -> (bool, impl FnOnce() + use<'_>) {
         let lapses = Some(self.uptime.lapses());
         let now_ms = self.now_ms();
-        let known = self.known();
+        let known = self.known.lock();
         let until_ms = if known.lapses == lapses {
             known.vague_until_ms
         } else {

@@ -3,7 +3,7 @@
 use super::shared::{Outage, Proof, Published, Shared, Snapshot};
 use crate::refusal::Refusal;
 use crate::storage::{Error, Head};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -64,7 +64,7 @@ async fn current(shared: &Shared) -> Published {
 
 /// Reads the head now and then. The watch may have missed a change, or the store may be gone.
 pub(super) async fn poll_head(shared: Arc<Shared>) {
-    let silence = || shared.heard_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
+    let silence = || shared.heard_at.lock().elapsed();
     loop {
         let began = Instant::now();
         sleep(POLL_EVERY).await;

@@ -4,10 +4,11 @@
 //! partitions in which it knows of a lease.
 
 use crate::storage::Log;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -44,7 +45,7 @@ impl Contact {
             self.lapses.fetch_add(1, Relaxed);
         };
         if has_answered {
-            *self.answered_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *self.answered_at.lock() = Some(Instant::now());
         }
         if !has_answered || began.elapsed() > LAPSE {
             self.lapses.fetch_add(1, Relaxed);
@@ -53,7 +54,7 @@ impl Contact {
     }
 
     pub(crate) fn is_alive(&self) -> bool {
-        self.answered_at.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() <= SILENCE_MAX)
+        self.answered_at.lock().is_some_and(|at| at.elapsed() <= SILENCE_MAX)
     }
 }
 
@@ -77,7 +78,7 @@ impl Uptimes {
     }
 
     pub(super) fn of(&self, log: &Log) -> Arc<Uptime> {
-        let mut probed = self.probed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut probed = self.probed.lock();
         let Probed { uptimes, tasks } = &mut *probed;
         let new = || {
             let count = Count { counted: Duration::ZERO, since: Instant::now(), counts_up_to: Duration::ZERO };
@@ -126,12 +127,8 @@ impl Count {
 }
 
 impl Uptime {
-    fn count(&self) -> MutexGuard<'_, Count> {
-        self.count.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn now_ms(&self) -> i64 {
-        self.count().now().as_millis() as i64
+        self.count.lock().now().as_millis() as i64
     }
 
     /// A counter that grows whenever this front may have counted less time than another one.
@@ -151,9 +148,9 @@ impl Uptime {
             while self.users.receiver_count() == 0 {
                 self.wanted.notified().await;
             }
-            self.count().begin_period(if is_up { COUNTED_WAIT } else { Duration::ZERO });
+            self.count.lock().begin_period(if is_up { COUNTED_WAIT } else { Duration::ZERO });
             is_up = self.contact.probe(async { log.check_writable().await.is_ok() }).await;
-            self.count().begin_period(if is_up { COUNTED_PAUSE } else { Duration::ZERO });
+            self.count.lock().begin_period(if is_up { COUNTED_PAUSE } else { Duration::ZERO });
             sleep(PROBE_PAUSE).await;
         }
     }

@@ -8,8 +8,9 @@ use client::{Cursor, Error, WatchEvent, WatchTarget};
 use daemon::gate::Principal;
 use dispatcher::ClusterClient;
 use dispatcher::feeds::{Audience, Feeds, Listeners, Seat};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::PartitionCount;
 use types::access::{Action, Sender};
@@ -45,7 +46,7 @@ pub(super) struct Listening {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // No code under these locks leaves a collection half-changed.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl Listener {

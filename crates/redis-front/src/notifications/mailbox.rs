@@ -3,8 +3,8 @@
 use super::topic::{Message, Topic};
 use crate::reply::Reply;
 use dispatcher::memory::{Held, STREAMS};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// Most bytes that wait. Less while the node is short of memory, but never less than [`BATCH_BYTES`].
@@ -35,12 +35,8 @@ fn bytes((topic, message): &Letter) -> usize {
 }
 
 impl Mailbox {
-    fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn put(&self, letter: Letter) {
-        let mut contents = self.contents();
+        let mut contents = self.contents.lock();
         let total = contents.bytes + bytes(&letter);
         if total > STREAMS.share().clamp(BATCH_BYTES, BYTES_MAX) {
             drop(contents);
@@ -55,7 +51,7 @@ impl Mailbox {
 
     /// Drops all messages. The connection sends the error and ends.
     pub(super) fn close(&self, error: Reply) {
-        *self.contents() = Contents { closed: Some(error), ..Contents::default() };
+        *self.contents.lock() = Contents { closed: Some(error), ..Contents::default() };
         self.changed.notify_one();
     }
 
@@ -64,7 +60,7 @@ impl Mailbox {
     /// # Errors
     /// If the mailbox is closed.
     pub(super) fn take(&self) -> Result<Vec<Letter>, Reply> {
-        let mut contents = self.contents();
+        let mut contents = self.contents.lock();
         if let Some(error) = &contents.closed {
             return Err(error.clone());
         }
@@ -109,7 +105,7 @@ mod tests {
     #[test]
     fn a_full_mailbox_closes() {
         let mailbox = filled(BYTES_MAX >> 10);
-        assert!(mailbox.take().is_err() && mailbox.contents().letters.is_empty());
+        assert!(mailbox.take().is_err() && mailbox.contents.lock().letters.is_empty());
     }
 
     /// Guards against messages that wait until the next change.

@@ -6,8 +6,8 @@
 use crate::arguments::Refusal;
 use crate::reply::{ErrorKind, Reply};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,16 +18,12 @@ const REMEMBERED: Duration = Duration::from_secs(1);
 pub(crate) struct Failures(Mutex<HashMap<Bytes, Instant>>);
 
 impl Failures {
-    fn by_key(&self) -> MutexGuard<'_, HashMap<Bytes, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn note(&self, keys: &[Bytes], error: &Reply) {
         let ([key], Reply::Error(why)) = (keys, error) else { return };
         if !matches!(ErrorKind::of(why), ErrorKind::Unavailable | ErrorKind::Unknown) {
             return;
         }
-        let mut by_key = self.by_key();
+        let mut by_key = self.0.lock();
         if by_key.len() == by_key.capacity() {
             by_key.retain(|_, failed| failed.elapsed() < REMEMBERED);
         }
@@ -36,7 +32,7 @@ impl Failures {
 
     pub(crate) fn check(&self, command: &str, key: &Bytes) -> Result<(), Refusal> {
         match command {
-            "exists" | "ttl" if self.by_key().get(key).is_some_and(|failed| failed.elapsed() < REMEMBERED) => {
+            "exists" | "ttl" if self.0.lock().get(key).is_some_and(|failed| failed.elapsed() < REMEMBERED) => {
                 Err("UNAVAILABLE a script for this key has just failed, and may have taken effect; try again".into())
             }
             _ => Ok(()),

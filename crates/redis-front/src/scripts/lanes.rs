@@ -4,8 +4,9 @@ use super::batch::{self, Outcome, Waiting};
 use super::job::Job;
 use super::lua::Mode;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use types::access::Sender;
 
 /// Most jobs that share a commit.
@@ -18,13 +19,9 @@ type Name = (Sender, BTreeSet<Bytes>);
 pub(super) struct Lanes(Mutex<HashMap<Name, Vec<Waiting>>>);
 
 impl Lanes {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Name, Vec<Waiting>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds waiting jobs to the batch. Ends the lane if there is nothing to do.
     fn fill(&self, name: &Name, batch: &mut Vec<Waiting>) -> bool {
-        let mut lanes = self.lock();
+        let mut lanes = self.0.lock();
         if let Some(lane) = lanes.get_mut(name) {
             batch.extend(lane.drain(..lane.len().min(BATCH_MAX - batch.len())));
         }
@@ -45,7 +42,7 @@ impl Lanes {
             tokio::spawn(self.clone().serve(name.clone()));
             Vec::new()
         };
-        self.lock().entry(name).or_insert_with_key(open).push(waiting);
+        self.0.lock().entry(name).or_insert_with_key(open).push(waiting);
         outcome.await
     }
 

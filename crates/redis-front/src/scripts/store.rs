@@ -3,9 +3,9 @@
 use crate::arguments::{Arguments, Refusal, unknown_subcommand};
 use crate::reply::Reply;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sha1::{Digest, Sha1};
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Nothing can interrupt the compiler, and its time can grow with the square of the length.
 const SCRIPT_BYTES_MAX: usize = 128 << 10;
@@ -93,18 +93,14 @@ impl Shelf {
 }
 
 impl Store {
-    fn shelves(&self) -> MutexGuard<'_, Shelves> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn find(&self, digest: &[u8]) -> Result<Script, Refusal> {
-        let (digest, shelves) = (digest.to_ascii_lowercase(), self.shelves());
+        let (digest, shelves) = (digest.to_ascii_lowercase(), self.0.lock());
         let found = [&shelves.loaded, &shelves.cached].into_iter().find_map(|shelf| shelf.scripts.get(&digest[..]));
         found.cloned().ok_or("NOSCRIPT No matching script. Please use EVAL.".into())
     }
 
     pub(super) fn cache(&self, script: Script) -> Script {
-        let cached = &mut self.shelves().cached;
+        let cached = &mut self.0.lock().cached;
         while !cached.add(&script) {
             *cached = Shelf::default();
         }
@@ -113,7 +109,7 @@ impl Store {
 
     /// Returns the reply to `SCRIPT LOAD`.
     pub(super) fn keep(&self, script: Script) -> Result<Reply, Refusal> {
-        match self.shelves().loaded.add(&script) {
+        match self.0.lock().loaded.add(&script) {
             true => Ok(Reply::Bytes(script.digest)),
             false => Err("ERR this node holds 8 MiB of loaded scripts, which is the limit; send SCRIPT FLUSH".into()),
         }
@@ -128,7 +124,7 @@ impl Store {
                 Ok(Reply::List(arguments.rest().into_iter().map(exists).collect()))
             }
             "FLUSH" => {
-                *self.shelves() = Shelves::default();
+                *self.0.lock() = Shelves::default();
                 Ok(Reply::OK)
             }
             "KILL" => Err("NOTBUSY No script blocks this node; each one ends by itself after a second.".into()),

@@ -1,7 +1,7 @@
 //! How any part of the node ends the whole node.
 
 use crate::basics::error::Error;
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The first failure that the node can't survive. P2 (durable before answered): a failed write or fsync is never retried.
@@ -14,7 +14,7 @@ pub(crate) struct NodeFailure {
 impl NodeFailure {
     /// Ends the node with this error, unless another one came first. May be called from any thread.
     pub(crate) fn report(&self, error: Error) {
-        let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first = self.first.lock();
         if first.is_none() {
             *first = Some(error);
             drop(first);
@@ -29,7 +29,7 @@ impl NodeFailure {
     pub(crate) async fn reported(&self) -> Error {
         loop {
             self.reported.notified().await;
-            let error = self.first.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let error = self.first.lock().take();
             if let Some(error) = error {
                 return error;
             }

@@ -8,8 +8,8 @@
 
 use crate::basics::clock::Moment;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use types::{PartitionCount, PartitionId};
 use wire::requests::ClientOperation;
 
@@ -94,7 +94,7 @@ impl PartitionTraffic {
 impl Windows {
     /// Locks a shard's windows, and moves them on to `now`.
     fn at(shard: &Mutex<Windows>, now: Moment) -> MutexGuard<'_, Windows> {
-        let mut windows = shard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = shard.lock();
         let number = now.0 / WINDOW_MS;
         if number > windows.number {
             let ended = std::mem::take(&mut windows.current);

@@ -10,10 +10,11 @@ use crate::store::engine_threads::snapshot_reader::SnapshotReader;
 use crate::store::memory_account::MemoryAccount;
 use crate::store::scrub::Scrub;
 use engine::Engine;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
@@ -51,13 +52,9 @@ pub(crate) struct Figures {
 }
 
 impl StorageReport {
-    fn lock(&self) -> MutexGuard<'_, Figures> {
-        self.figures.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The figures for the next heartbeat.
     pub(crate) fn take(&self) -> Figures {
-        let mut figures = self.lock();
+        let mut figures = self.figures.lock();
         let sizes = std::mem::take(&mut figures.sizes);
         Figures { sizes, ..figures.clone() }
     }
@@ -117,7 +114,7 @@ impl StorageCounter {
         let statistics = self.engine.statistics();
         let contents = meter.measure(&statistics);
         self.reusable_bytes.store(contents.reusable_bytes, Relaxed);
-        self.report.lock().contents = Some(contents);
+        self.report.figures.lock().contents = Some(contents);
         self.memory.set_index(statistics.index_bytes);
         node_metrics::show_memory(self.memory.budget(), self.memory.used());
         let serving = self.reports.serving.partitions();
@@ -126,7 +123,7 @@ impl StorageCounter {
         metrics::gauge!("storaged_lagging_replicas").set(lagging as f64);
         metrics::gauge!("storaged_replication_lag_seconds").set(lag);
         let sizes = stored_sizes(self.engine.as_ref()).into_iter();
-        self.report.lock().sizes =
+        self.report.figures.lock().sizes =
             sizes.filter(|(partition, _)| serving.contains(partition)).map(|(_, size)| size).collect();
         log
     }
@@ -135,7 +132,7 @@ impl StorageCounter {
     /// the engine for them again until the next view.
     fn update_figures(&self) {
         let view = self.view.borrow().clone();
-        let mut figures = self.report.lock();
+        let mut figures = self.report.figures.lock();
         figures.sent_bytes = self.snapshot_reader.sent_bytes();
         figures.verified_at_ms = self.scrub.record().verified_at_ms;
         figures.is_damaged = self.scrub.record().is_damaged();
@@ -151,7 +148,7 @@ impl StorageCounter {
                     view.configuration(*partition).is_some_and(|configuration| configuration.names(self.node))
                 };
                 let surplus = keyspaces.len() - partitions.iter().filter(|partition| assigned(partition)).count();
-                let mut figures = self.report.lock();
+                let mut figures = self.report.figures.lock();
                 (figures.surplus, figures.surplus_at) = (u32::try_from(surplus).unwrap_or(u32::MAX), view.epoch);
             }
             Err(error) => tracing::warn!(%error, "cannot list what the engine holds"),

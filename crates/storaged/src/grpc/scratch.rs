@@ -2,8 +2,8 @@
 //! that is done here can change what clients read from the cluster.
 
 use daemon::gate::Principal;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use tonic::{Request, Response, Status};
 use types::access::Action;
 use wire::v1;
@@ -42,7 +42,7 @@ impl Entries {
 
 impl ScratchMemory {
     fn with<T>(&self, action: impl FnOnce(&mut Entries) -> T) -> T {
-        action(&mut self.entries.lock().unwrap_or_else(PoisonError::into_inner))
+        action(&mut self.entries.lock())
     }
 }
 

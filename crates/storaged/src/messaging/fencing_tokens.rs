@@ -3,7 +3,7 @@
 //! A client gets its token before it writes. So if the node asks after the write has arrived, and the answer doesn't include the
 //! token, the token was never issued.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 use types::FencingToken;
 
 #[derive(Debug, Default)]
@@ -25,18 +25,14 @@ struct State {
 }
 
 impl FencingTokens {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn is_issued(&self, token: FencingToken) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         (state.retired + 1..=state.issued).contains(&token.0)
     }
 
     /// The next heartbeat asks whether the token was issued. Returns the number of the question.
     pub(crate) fn ask(&self, token: FencingToken) -> u64 {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.highest = if state.asked > state.answered { state.highest.max(token.0) } else { token.0 };
         state.asked += 1;
         state.asked
@@ -44,14 +40,14 @@ impl FencingTokens {
 
     /// The number of the last question and the highest token in question, for a heartbeat. `None` if all questions are answered.
     pub(crate) fn open_question(&self) -> Option<(u64, u64)> {
-        let state = self.lock();
+        let state = self.state.lock();
         (state.asked > state.answered).then_some((state.asked, state.highest))
     }
 
     /// Records which tokens the viewleaders have issued, as their answer to all questions up to `question`. Returns whether this
     /// answers an open question or adds tokens.
     pub(crate) fn learn(&self, retired: FencingToken, issued: FencingToken, question: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let (is_answer, are_new) = ((state.answered + 1..=state.asked).contains(&question), issued.0 > state.issued);
         (state.retired, state.issued) = (state.retired.max(retired.0), state.issued.max(issued.0));
         if is_answer {
@@ -63,21 +59,21 @@ impl FencingTokens {
     /// P34 (versions after a restore): a restore has retired tokens, and only the next heartbeat's answer says which. Until then, each
     /// token is asked about.
     pub(crate) fn forget_issued(&self) {
-        self.lock().issued = 0;
+        self.state.lock().issued = 0;
     }
 
     /// Call this before [`FencingTokens::is_issued`]: the answer may arrive between the two calls.
     pub(crate) fn is_answered(&self, question: Option<u64>) -> bool {
-        question.is_some_and(|question| question <= self.lock().answered)
+        question.is_some_and(|question| question <= self.state.lock().answered)
     }
 
     /// Set when a partition wants to know which grants of locks have ended, and cleared when the viewleader has answered.
     pub(crate) fn set_wants_ended_grants(&self, wants: bool) {
-        self.lock().wants_ended_grants = wants;
+        self.state.lock().wants_ended_grants = wants;
     }
 
     pub(crate) fn wants_ended_grants(&self) -> bool {
-        self.lock().wants_ended_grants
+        self.state.lock().wants_ended_grants
     }
 }
 

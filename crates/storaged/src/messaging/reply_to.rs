@@ -3,8 +3,9 @@
 use crate::messaging::outbox::client::ClientOutbox;
 use dispatcher::memory::Held;
 use dispatcher::{Failure, Response, ResponseSlot};
+use parking_lot::Mutex;
 use replcore::{Answer, Gathering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use types::{ErrorCode, NodeId, PartitionId, View};
 
 #[derive(Debug)]
@@ -55,8 +56,7 @@ impl ReplyTo {
                 None
             }
             ReplyTo::Part(whole, partition) => {
-                let (reply_to, response) =
-                    whole.lock().unwrap_or_else(PoisonError::into_inner).add(partition, response)?;
+                let (reply_to, response) = whole.lock().add(partition, response)?;
                 reply_to.send(response)
             }
         }

@@ -1,8 +1,9 @@
 //! What the viewleaders have told this node besides the view. Only the session has the [`SessionStateWriter`].
 
+use parking_lot::Mutex;
 use replcore::VersionOffset;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 #[derive(Debug, Default)]
 pub(crate) struct SessionState {
@@ -24,7 +25,7 @@ impl SessionState {
 
     /// P37 (sick servers): why the viewleader doesn't rely on this node.
     pub(crate) fn sickness(&self) -> Option<String> {
-        Some(self.sickness.lock().unwrap_or_else(PoisonError::into_inner).clone()).filter(|why| !why.is_empty())
+        Some(self.sickness.lock().clone()).filter(|why| !why.is_empty())
     }
 }
 
@@ -46,6 +47,6 @@ impl SessionStateWriter {
 
     /// `why` is empty if the node is healthy.
     pub(crate) fn set_sickness(&self, why: String) {
-        *self.0.sickness.lock().unwrap_or_else(PoisonError::into_inner) = why;
+        *self.0.sickness.lock() = why;
     }
 }

@@ -1,8 +1,9 @@
 //! P17 (confirmed reads): what [`VouchingNode`] has to know about this node, so that it can vouch in forwarded reads and in receipts.
 
+use parking_lot::Mutex;
 use replcore::VouchingNode;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 use types::{Epoch, NodeId, View};
 
@@ -39,7 +40,7 @@ impl Voucher {
 
     /// [`View::map_digest`], computed once per view.
     pub(crate) fn map_digest(&self, view: &View) -> u64 {
-        let mut known = self.digest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.digest.lock();
         known.take_if(|(epoch, _)| *epoch != view.epoch);
         known.get_or_insert_with(|| (view.epoch, view.map_digest())).1
     }

@@ -7,8 +7,9 @@
 
 use bytes::Bytes;
 use engine::{Engine, EngineError, Keyspace, KeyspaceStatistics, Selection};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
@@ -52,7 +53,7 @@ impl HeavyKeys {
         partitions: PartitionCount,
         keyspaces: &[(Keyspace, KeyspaceStatistics)],
     ) -> BTreeMap<PartitionId, Bytes> {
-        let findings = || self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+        let findings = || self.findings.lock();
         let is_due = |(keyspace, size): &&(Keyspace, KeyspaceStatistics)| {
             let is_valid =
                 |it: &Finding| it.at.elapsed() < VALID_FOR && it.bytes.abs_diff(size.user_bytes) <= it.bytes / 4;
@@ -67,7 +68,7 @@ impl HeavyKeys {
                 for (keyspace, size) in due {
                     let key = Search::new(keyspace, size, partitions).run(&engine).await;
                     let finding = Finding { key, at: Instant::now(), bytes: size.user_bytes };
-                    findings.lock().unwrap_or_else(PoisonError::into_inner).insert(keyspace.partition, finding);
+                    findings.lock().insert(keyspace.partition, finding);
                 }
                 drop(turn);
             });

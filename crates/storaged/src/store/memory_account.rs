@@ -6,9 +6,9 @@
 use crate::messaging::apply_scope::ApplyScope;
 use crate::store::write_pace::WritePace;
 use dispatcher::memory::WATCHES;
+use parking_lot::{Mutex, MutexGuard};
 use replcore::{MemoryBudget, MemoryUse};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -85,7 +85,7 @@ impl MemoryAccount {
 
     fn pace(&self) -> MutexGuard<'_, WritePace> {
         // Nothing that runs under the lock leaves it half-changed.
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pace.lock()
     }
 
     fn free(&self) -> usize {

@@ -7,8 +7,9 @@ use crate::services::LeadersService;
 use bytes::Bytes;
 use client::{PartitionSurvey, TopPartition, TopPartitions};
 use daemon::gate::Principal;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc::WeakSender;
 use types::access::Action;
@@ -21,7 +22,7 @@ pub(super) struct SharedSurvey(Arc<Mutex<Weak<PartitionSurvey>>>);
 
 impl SharedSurvey {
     fn get(&self, service: &LeadersService) -> Result<Arc<PartitionSurvey>, client::Error> {
-        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.0.lock();
         if let Some(survey) = shared.upgrade() {
             return Ok(survey);
         }

@@ -2,8 +2,9 @@
 
 use crate::identity::MemberId;
 use daemon::DataDirectory;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -45,19 +46,15 @@ impl Levels {
     }
 
     pub(super) fn answered(&self, member: MemberId, level: ProtocolLevel) {
-        self.answers().insert(member, (level, Instant::now()));
+        self.answers.lock().insert(member, (level, Instant::now()));
     }
 
     pub(super) fn did_not_answer(&self, member: MemberId) {
-        self.answers().remove(&member);
+        self.answers.lock().remove(&member);
     }
 
     /// The level of another member, if it is heard now.
     pub(super) fn heard(&self, member: MemberId) -> Option<ProtocolLevel> {
-        self.answers().get(&member).filter(|(_, at)| at.elapsed() < HEARD_FOR).map(|(level, _)| *level)
-    }
-
-    fn answers(&self) -> MutexGuard<'_, Answers> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.answers.lock().get(&member).filter(|(_, at)| at.elapsed() < HEARD_FOR).map(|(level, _)| *level)
     }
 }

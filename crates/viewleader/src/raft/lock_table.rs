@@ -3,8 +3,9 @@
 //! They are not published as copies like the view, because they change hundreds of times per second. Readers lock the
 //! table for a moment. Clients that wait for a lock are woken only when that lock changes.
 
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use tokio::sync::watch;
 use viewcore::{ClusterState, Coordination, Outcome, coordination};
 
@@ -31,12 +32,12 @@ impl LockTable {
 
     /// The present leases and locks. The guard must not be held across an `await`.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Coordination> {
-        self.inner.applied.read().unwrap_or_else(PoisonError::into_inner)
+        self.inner.applied.read()
     }
 
     /// Signals every change of the lock's holder or queue from now on.
     pub(crate) fn watch(&self, name: &str) -> watch::Receiver<()> {
-        let mut watched = self.inner.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = self.inner.watched.lock();
         if watched.len().is_multiple_of(PRUNE_INTERVAL) {
             watched.retain(|_, watchers| watchers.receiver_count() > 0);
         }
@@ -50,7 +51,7 @@ impl LockTable {
 
     pub(super) fn apply(&self, state: &ClusterState, requests: &[coordination::Request]) -> Outcome {
         let mut touched = BTreeSet::new();
-        let mut applied = self.inner.applied.write().unwrap_or_else(PoisonError::into_inner);
+        let mut applied = self.inner.applied.write();
         let had_leftovers = !applied.key_places().leftovers().is_empty();
         let outcome = state.coordinate(&mut applied, requests, &mut touched);
         let has_leftovers = !applied.key_places().leftovers().is_empty();
@@ -58,7 +59,7 @@ impl LockTable {
         if had_leftovers || has_leftovers {
             self.inner.leftovers.send_replace(());
         }
-        let mut watched = self.inner.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = self.inner.watched.lock();
         for name in touched {
             // Sending fails if there are no watchers left.
             if watched.get(&name).is_some_and(|watchers| watchers.send(()).is_err()) {
@@ -70,9 +71,9 @@ impl LockTable {
 
     /// Replaces everything with the content of a snapshot, and signals a change to all watchers.
     pub(super) fn replace(&self, coordination: Coordination) {
-        *self.inner.applied.write().unwrap_or_else(PoisonError::into_inner) = coordination;
+        *self.inner.applied.write() = coordination;
         self.inner.leftovers.send_replace(());
-        let mut watched = self.inner.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = self.inner.watched.lock();
         watched.retain(|_, watchers| watchers.send(()).is_ok());
     }
 }

@@ -18,13 +18,14 @@ use bytes::Bytes;
 use daemon::DataDirectory;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::oneshot;
 use viewcore::Command;
 use wal::{Files, Records, SegmentNumber, Wal, WalError, Writer};
@@ -203,12 +204,12 @@ impl LogStore {
 
     /// The last purged entry. The snapshot must contain it.
     pub(super) fn purged_index(&self) -> Option<u64> {
-        self.state().purged.map(|id| id.index)
+        self.state.lock().purged.map(|id| id.index)
     }
 
     /// Whether the log has never had a vote or an entry on disk.
     pub(super) fn is_new(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.vote.is_none() && state.purged.is_none() && state.segments.is_empty()
     }
 
@@ -219,12 +220,12 @@ impl LogStore {
 
     /// The last entry, or the last purged one.
     pub(super) fn last_id(&self) -> Option<LogId> {
-        self.state().last()
+        self.state.lock().last()
     }
 
     /// The ID of the entry at this index, if it is in the log.
     pub(super) fn id_at(&self, index: u64) -> Option<LogId> {
-        self.state().entries.get(&index).map(|kept| kept.entry.log_id)
+        self.state.lock().entries.get(&index).map(|kept| kept.entry.log_id)
     }
 
     /// Adds entries that count as committed, for a member that continues without the others. openraft must not be running.
@@ -238,13 +239,9 @@ impl LogStore {
         Ok(self.close()?)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Deletes all entries from this index on.
     fn truncate_from(&self, index: u64) -> io::Result<()> {
-        self.state().entries.split_off(&index);
+        self.state.lock().entries.split_off(&index);
         // The truncation need not be durable before the next entries are, and those are written after it.
         self.write(&[Record::Truncated(index)], |_| {})
     }
@@ -278,11 +275,11 @@ impl RaftLogReader<GroupTypes> for LogStore {
         if is_empty(&range) {
             return Ok(Vec::new());
         }
-        Ok(self.state().entries.range(range).map(|(_, kept)| kept.entry.clone()).collect())
+        Ok(self.state.lock().entries.range(range).map(|(_, kept)| kept.entry.clone()).collect())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.state().vote)
+        Ok(self.state.lock().vote)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -290,7 +287,7 @@ impl RaftLogReader<GroupTypes> for LogStore {
             return Ok(Vec::new());
         }
         let mut bytes = 0;
-        let state = self.state();
+        let state = self.state.lock();
         let within = |kept: &&Kept| {
             bytes += kept.encoded_bytes;
             bytes == kept.encoded_bytes || bytes <= READ_BYTES_MAX
@@ -313,7 +310,7 @@ impl RaftLogStorage<GroupTypes> for LogStore {
     type LogReader = LogStore;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<GroupTypes>> {
-        let state = self.state();
+        let state = self.state.lock();
         Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last() })
     }
 
@@ -324,7 +321,7 @@ impl RaftLogStorage<GroupTypes> for LogStore {
     // P2 (durable before answered): openraft sends the vote after this has returned.
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.write_durably(&[Record::Vote(*vote)]).await?;
-        self.state().vote = Some(*vote);
+        self.state.lock().vote = Some(*vote);
         Ok(())
     }
 
@@ -332,13 +329,13 @@ impl RaftLogStorage<GroupTypes> for LogStore {
         if let Some(id) = committed {
             // This only saves time after a restart, so nothing waits until it is durable.
             self.write(&[Record::Committed(id)], |_| {})?;
-            self.state().committed = Some(id);
+            self.state.lock().committed = Some(id);
         }
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.state().committed)
+        Ok(self.state.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<GroupTypes>) -> io::Result<()>
@@ -351,7 +348,7 @@ impl RaftLogStorage<GroupTypes> for LogStore {
         let mut records = Records::new();
         let mut highest = 0;
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             for entry in entries {
                 let record = Record::Entry(entry);
                 let encoded = codec::encode(&record).map_err(io::Error::other)?;
@@ -363,7 +360,7 @@ impl RaftLogStorage<GroupTypes> for LogStore {
         }
         let shared = self.state.clone();
         self.writer.submit(records, move |segment| {
-            shared.lock().unwrap_or_else(PoisonError::into_inner).wrote(segment, highest);
+            shared.lock().wrote(segment, highest);
             callback.io_completed(Ok(()));
         });
         Ok(())
@@ -377,13 +374,13 @@ impl RaftLogStorage<GroupTypes> for LogStore {
         self.snapshot.wait_for(log_id.index).await?;
         let mut survivors = vec![Record::Purged(log_id)];
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.purge(log_id);
             survivors.extend(state.vote.map(Record::Vote));
             survivors.extend(state.committed.map(Record::Committed));
         }
         let segment = self.write_durably(&survivors).await?;
-        let first_needed = self.state().first_needed(segment);
+        let first_needed = self.state.lock().first_needed(segment);
         self.writer.release_before(first_needed);
         Ok(())
     }

@@ -5,14 +5,13 @@ use super::{LeadersService, no_leader, propose, unexpected};
 use crate::leader_task::LeaderInput;
 use crate::raft::NUMBERS_LOST_MAX;
 use daemon::gate::Principal;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Request;
 use types::access::{Permissions, UserChange};
 use types::health::Task;
 use types::{Caller, Duty, Epoch, ErrorCode, NodeId, Operation};
-use viewcore::{ClusterState, Command, Done, Event, OrderTickets, coordination};
+use viewcore::{ClusterState, Command, Done, Event, coordination};
 use wire::convert::error;
 use wire::timing::COMMIT_WAIT_MAX;
 use wire::v1;
@@ -46,7 +45,7 @@ impl LeadersService {
         let _permit = self.order_lock.lock().await;
         // An order without a ticket counts as the newest.
         let ticket = if ticket == 0 { self.issue_ticket() } else { ticket };
-        if !self.tickets().redeem(self.raft_term(), ticket) {
+        if !self.tickets.lock().redeem(self.raft_term(), ticket) {
             let why = "this attempt came after a newer command or a change of leader; repeat the command";
             return Err(error(ErrorCode::Conflict, why));
         }
@@ -64,11 +63,7 @@ impl LeadersService {
     }
 
     pub(super) fn issue_ticket(&self) -> u64 {
-        self.tickets().issue(self.raft_term())
-    }
-
-    fn tickets(&self) -> MutexGuard<'_, OrderTickets> {
-        self.tickets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tickets.lock().issue(self.raft_term())
     }
 
     fn raft_term(&self) -> u64 {

@@ -7,8 +7,9 @@
 use crate::Network;
 use crate::leader_task::LeaderMemory;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use types::{ClusterId, Incarnation, NodeId, PartitionId};
@@ -29,7 +30,7 @@ pub(super) struct NodeChannels(Arc<Mutex<BTreeMap<Process, Channel>>>);
 impl NodeChannels {
     /// Returns a channel to each of these processes, and closes the connections to all others.
     fn only_to(&self, network: &dyn Network, processes: impl Iterator<Item = Process>) -> Vec<Channel> {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.0.lock();
         let mut before = std::mem::take(&mut *open);
         for process in processes {
             if let Some(channel) = before.remove(&process).or_else(|| network.node_channel(&process.0).ok()) {
@@ -98,7 +99,7 @@ mod tests {
 
     impl Network for Recorder {
         fn channel(&self, address: &str) -> Result<Channel, String> {
-            self.0.lock().unwrap().push(address.to_owned());
+            self.0.lock().push(address.to_owned());
             HostNetwork::default().channel(address)
         }
     }
@@ -110,7 +111,7 @@ mod tests {
         let opened_for = |processes: &[(u16, u64)]| {
             let process = |&(port, start): &(u16, u64)| (format!("127.0.0.1:{port}"), Incarnation(start));
             assert_eq!(channels.only_to(&network, processes.iter().map(process)).len(), processes.len());
-            std::mem::take(&mut *network.0.lock().unwrap())
+            std::mem::take(&mut *network.0.lock())
         };
         assert_eq!(opened_for(&[(1, 1), (2, 1)]), ["127.0.0.1:1", "127.0.0.1:2"]);
         assert_eq!(opened_for(&[(1, 1), (2, 2)]), ["127.0.0.1:2"]);

@@ -1,7 +1,8 @@
 //! Which generation of the trust each storage node uses, and when its certificate expires.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use types::NodeId;
@@ -21,7 +22,7 @@ pub(super) struct Known {
 
 impl TrustGenerations {
     pub(super) fn lock(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records which generation a storage node uses, and when its certificate expires.

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use engine::{ApplyBatch, Engine, EngineError, Keyspace, Selection, Statistics};
+use parking_lot::{Condvar, Mutex};
 use std::io;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use types::{EntryId, Record, RecordKey};
 
 /// The calls that can be made to fail.
@@ -77,27 +77,23 @@ impl<E: Engine> FaultyEngine<E> {
 
     /// Makes one call fail, after letting `calls_before` calls of the same kind pass.
     pub fn fail(&self, operation: EngineCall, calls_before: u64, fault: EngineFault) {
-        self.lock().scheduled.push(ScheduledFault { operation, calls_before, fault });
+        self.faults.lock().scheduled.push(ScheduledFault { operation, calls_before, fault });
     }
 
     /// Damages a keyspace: reads and batches return [`EngineError::Corrupt`] until it is deleted.
     pub fn corrupt(&self, keyspace: Keyspace) {
-        self.lock().corrupt_keyspaces.push(keyspace);
+        self.faults.lock().corrupt_keyspaces.push(keyspace);
     }
 
     /// From now on, [`Engine::reads_slowly`] is true.
     pub fn claim_slow_reads(&self) {
-        self.lock().reads_slowly = true;
+        self.faults.lock().reads_slowly = true;
     }
 
     /// Lets the calls that hang return.
     pub fn end_hanging(&self) {
-        self.lock().hangs_ended += 1;
+        self.faults.lock().hangs_ended += 1;
         self.hanging_ends.notify_all();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FaultPlan> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn call<T>(
@@ -106,7 +102,7 @@ impl<E: Engine> FaultyEngine<E> {
         keyspaces: &[Keyspace],
         call: impl FnOnce(&E) -> Result<T, EngineError>,
     ) -> Result<T, EngineError> {
-        let fault = self.lock().next(operation, keyspaces)?;
+        let fault = self.faults.lock().next(operation, keyspaces)?;
         let error =
             |kind| EngineError::Io { action: "reach", path: "the faulty engine".into(), source: io::Error::from(kind) };
         match fault {
@@ -114,16 +110,16 @@ impl<E: Engine> FaultyEngine<E> {
             Some(EngineFault::Io(kind)) => Err(error(kind)),
             Some(EngineFault::IoAfter(kind)) => call(&self.engine).and(Err(error(kind))),
             Some(EngineFault::Hang) => {
-                let mut faults = self.lock();
+                let mut faults = self.faults.lock();
                 let ended = faults.hangs_ended;
                 while faults.hangs_ended == ended {
-                    faults = self.hanging_ends.wait(faults).unwrap_or_else(PoisonError::into_inner);
+                    self.hanging_ends.wait(&mut faults);
                 }
                 drop(faults);
                 call(&self.engine)
             }
             Some(EngineFault::Corrupt) => {
-                self.lock().corrupt = true;
+                self.faults.lock().corrupt = true;
                 Err(whole_store())
             }
         }
@@ -164,7 +160,7 @@ impl<E: Engine> Engine for FaultyEngine<E> {
     }
 
     fn reads_slowly(&self) -> bool {
-        self.lock().reads_slowly
+        self.faults.lock().reads_slowly
     }
 
     fn applied(&self, keyspace: Keyspace) -> Result<EntryId, EngineError> {
@@ -187,7 +183,7 @@ impl<E: Engine> Engine for FaultyEngine<E> {
     fn delete_step(&self, keyspace: Keyspace) -> Result<bool, EngineError> {
         let last = self.call(EngineCall::Delete, &[], |engine| engine.delete_step(keyspace))?;
         if last {
-            self.lock().corrupt_keyspaces.retain(|damaged| *damaged != keyspace);
+            self.faults.lock().corrupt_keyspaces.retain(|damaged| *damaged != keyspace);
         }
         Ok(last)
     }

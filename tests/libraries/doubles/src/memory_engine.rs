@@ -7,8 +7,9 @@
 use bytes::Bytes;
 use engine::{ApplyBatch, Engine, EngineError, Keyspace, KeyspaceStatistics, Selection, Statistics, VersionedChange};
 use engine::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use types::{EntryId, Record, RecordKey, RecordKind};
 
 /// An engine that loses everything when it is dropped.
@@ -70,7 +71,7 @@ impl MemoryEngine {
 
     fn lock(&self) -> MutexGuard<'_, History> {
         // A panic can't leave a step half done, so the data can still be used.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

@@ -7,10 +7,11 @@
 //! - After a failed sync, the changes stay visible but never become durable, however often the sync is repeated. Linux
 //!   does the same.
 
+use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use wal::{File, Files};
 
 const SECTOR_BYTES: usize = 512;
@@ -98,38 +99,38 @@ impl SimulatedDisk {
 
     /// The number of operations so far that changed something.
     pub fn steps(&self) -> u64 {
-        self.lock().steps
+        self.shared.disk.lock().steps
     }
 
     /// The number of operations of this kind so far.
     pub fn count(&self, operation: DiskOperation) -> u64 {
-        self.lock().counts.get(&operation).copied().unwrap_or(0)
+        self.shared.disk.lock().counts.get(&operation).copied().unwrap_or(0)
     }
 
     /// Makes the power fail at step number `step`, counted from 0 since the disk was created. This operation and all
     /// later ones fail, but a write or rename at this step may still have happened.
     pub fn power_off_at(&self, step: u64) {
-        self.lock().power_off_at = Some(step);
+        self.shared.disk.lock().power_off_at = Some(step);
     }
 
     /// Fails the `nth` operation of this kind from now on, counted from 0. Only that one fails.
     pub fn fail(&self, operation: DiskOperation, nth: u64, kind: io::ErrorKind) {
-        self.lock().failure = Some((operation, nth, kind));
+        self.shared.disk.lock().failure = Some((operation, nth, kind));
     }
 
     /// Limits the total length of all files. Writing more fails as on a full disk.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.lock().capacity_bytes = bytes;
+        self.shared.disk.lock().capacity_bytes = bytes;
     }
 
     /// From now on, file syncs wait until they are let through.
     pub fn hold_syncs(&self) {
-        self.lock().syncs_let_through = Some(0);
+        self.shared.disk.lock().syncs_let_through = Some(0);
     }
 
     /// Lets `count` syncs proceed.
     pub fn let_syncs_through(&self, count: u64) {
-        if let Some(let_through) = &mut self.lock().syncs_let_through {
+        if let Some(let_through) = &mut self.shared.disk.lock().syncs_let_through {
             *let_through += count;
         }
         self.shared.gate.notify_all();
@@ -137,29 +138,29 @@ impl SimulatedDisk {
 
     /// Syncs don't wait any more.
     pub fn release_syncs(&self) {
-        self.lock().syncs_let_through = None;
+        self.shared.disk.lock().syncs_let_through = None;
         self.shared.gate.notify_all();
     }
 
     /// Waits until a file has been renamed to `path`.
     pub fn wait_for_renamed(&self, path: &Path) {
-        let mut disk = self.lock();
+        let mut disk = self.shared.disk.lock();
         while !disk.names.contains_key(path) {
-            disk = self.shared.gate.wait(disk).unwrap_or_else(PoisonError::into_inner);
+            self.shared.gate.wait(&mut disk);
         }
     }
 
     /// Waits until a sync is being held back.
     pub fn wait_for_held_sync(&self) {
-        let mut disk = self.lock();
+        let mut disk = self.shared.disk.lock();
         while disk.syncs_held == 0 {
-            disk = self.shared.gate.wait(disk).unwrap_or_else(PoisonError::into_inner);
+            self.shared.gate.wait(&mut disk);
         }
     }
 
     /// The disk as it is after a power failure. This disk stays unchanged.
     pub fn restart(&self, survival: Survival) -> SimulatedDisk {
-        let disk = self.lock();
+        let disk = self.shared.disk.lock();
         let mut coin = Coin::new(survival);
         let mut names = disk.durable_names.clone();
         for change in &disk.pending {
@@ -177,7 +178,7 @@ impl SimulatedDisk {
 
     /// A copy of the disk, including unsynced changes.
     pub fn duplicate(&self) -> SimulatedDisk {
-        let disk = self.lock();
+        let disk = self.shared.disk.lock();
         let copy = DiskState {
             contents: disk.contents.clone(),
             names: disk.names.clone(),
@@ -190,18 +191,18 @@ impl SimulatedDisk {
 
     /// The paths of all files, sorted.
     pub fn paths(&self) -> Vec<PathBuf> {
-        self.lock().names.keys().cloned().collect()
+        self.shared.disk.lock().names.keys().cloned().collect()
     }
 
     /// A file's content, including unsynced changes.
     pub fn read(&self, path: &Path) -> Option<Vec<u8>> {
-        let disk = self.lock();
+        let disk = self.shared.disk.lock();
         Some(disk.contents[*disk.names.get(path)?].bytes.clone())
     }
 
     /// Replaces or adds a file, durably and at once, as damage or a person would.
     pub fn replace(&self, path: &Path, bytes: Vec<u8>) {
-        let mut disk = self.lock();
+        let mut disk = self.shared.disk.lock();
         let at = disk.contents.len();
         disk.contents.push(FileContent { durable: bytes.clone(), bytes, dirty: BTreeSet::new() });
         disk.names.insert(path.to_path_buf(), at);
@@ -210,13 +211,9 @@ impl SimulatedDisk {
 
     /// Removes a file, durably and at once.
     pub fn lose(&self, path: &Path) {
-        let mut disk = self.lock();
+        let mut disk = self.shared.disk.lock();
         disk.names.remove(path);
         disk.durable_names.remove(path);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, DiskState> {
-        self.shared.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -349,13 +346,13 @@ impl Files for SimulatedDisk {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
-        let disk = self.lock();
+        let disk = self.shared.disk.lock();
         let here = disk.names.keys().filter(|path| path.parent() == Some(directory));
         Ok(here.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
-        let mut disk = self.lock();
+        let mut disk = self.shared.disk.lock();
         disk.step(DiskOperation::Create)?;
         let at = disk.contents.len();
         disk.contents.push(FileContent::default());
@@ -364,12 +361,12 @@ impl Files for SimulatedDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn File>> {
-        let at = self.lock().require(path)?;
+        let at = self.shared.disk.lock().require(path)?;
         Ok(Box::new(SimulatedFile { files: self.clone(), at }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut disk = self.lock();
+        let mut disk = self.shared.disk.lock();
         disk.require(from)?;
         let last = disk.is_last_step();
         let outcome = disk.step(DiskOperation::Rename);
@@ -381,7 +378,7 @@ impl Files for SimulatedDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut disk = self.lock();
+        let mut disk = self.shared.disk.lock();
         disk.require(path)?;
         let last = disk.is_last_step();
         let outcome = disk.step(DiskOperation::Remove);
@@ -392,7 +389,7 @@ impl Files for SimulatedDisk {
     }
 
     fn sync_directory(&self, directory: &Path) -> io::Result<()> {
-        let mut disk = self.lock();
+        let mut disk = self.shared.disk.lock();
         let powered = disk.is_powered();
         if let Err(error) = disk.step(DiskOperation::SyncDirectory) {
             if powered {
@@ -422,11 +419,11 @@ struct SimulatedFile {
 
 impl File for SimulatedFile {
     fn length(&self) -> io::Result<u64> {
-        Ok(self.files.lock().contents[self.at].bytes.len() as u64)
+        Ok(self.files.shared.disk.lock().contents[self.at].bytes.len() as u64)
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let disk = self.files.lock();
+        let disk = self.files.shared.disk.lock();
         let rest = disk.contents[self.at].bytes.get(offset as usize..).unwrap_or_default();
         let count = rest.len().min(buffer.len());
         buffer[..count].copy_from_slice(&rest[..count]);
@@ -434,7 +431,7 @@ impl File for SimulatedFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut disk = self.files.lock();
+        let mut disk = self.files.shared.disk.lock();
         let last = disk.is_last_step();
         let outcome = disk.step(DiskOperation::Write);
         if outcome.is_err() && !last {
@@ -451,11 +448,11 @@ impl File for SimulatedFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut disk = self.files.lock();
+        let mut disk = self.files.shared.disk.lock();
         disk.syncs_held += 1;
         self.files.shared.gate.notify_all();
         while disk.syncs_let_through == Some(0) {
-            disk = self.files.shared.gate.wait(disk).unwrap_or_else(PoisonError::into_inner);
+            self.files.shared.gate.wait(&mut disk);
         }
         disk.syncs_held -= 1;
         if let Some(let_through) = &mut disk.syncs_let_through {

@@ -3,7 +3,7 @@
 
 use check::report::Operations;
 use hdrhistogram::Histogram;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
 /// Longer latencies are counted as this.
@@ -77,42 +77,38 @@ impl LoadMeter {
 
     /// Records an operation that has just ended.
     pub(crate) fn record(&self, heard: CompletedRequest) {
-        self.counts().record(heard, self.began.elapsed());
+        self.counts.lock().record(heard, self.began.elapsed());
     }
 
     /// Starts counting operations for a new fault.
     pub(crate) fn fault_begins(&self) {
-        self.counts().fault_begins();
+        self.counts.lock().fault_begins();
     }
 
     /// Ends the current fault. Further calls have no effect.
     pub(crate) fn fault_ends(&self) {
-        self.counts().fault_ends(self.began.elapsed());
+        self.counts.lock().fault_ends(self.began.elapsed());
     }
 
     /// For each fault and workload, the operations that overlapped with the fault.
     pub(crate) fn during_faults(&self) -> Vec<Vec<Operations>> {
-        self.counts().faults.iter().map(|during| during.by_workload.clone()).collect()
+        self.counts.lock().faults.iter().map(|during| during.by_workload.clone()).collect()
     }
 
     /// Successful operations so far, by workload.
     pub(crate) fn done(&self) -> Vec<u64> {
-        self.counts().done.clone()
+        self.counts.lock().done.clone()
     }
 
     pub(crate) fn seconds(&self) -> Vec<SecondSummary> {
-        self.counts().seconds.iter().map(SecondStats::summary).collect()
+        self.counts.lock().seconds.iter().map(SecondStats::summary).collect()
     }
 
     /// The last complete second.
     pub(crate) fn last(&self) -> SecondSummary {
         let now = self.began.elapsed().as_secs() as usize;
-        let counts = self.counts();
+        let counts = self.counts.lock();
         now.checked_sub(1).and_then(|last| counts.seconds.get(last)).map(SecondStats::summary).unwrap_or_default()
-    }
-
-    fn counts(&self) -> MutexGuard<'_, LoadCounts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -175,7 +171,7 @@ mod tests {
     #[test]
     fn operations_count_for_the_faults_they_overlap() {
         let meter = LoadMeter::new(Instant::now(), 2);
-        let mut counts = meter.counts();
+        let mut counts = meter.counts.lock();
         let at = Duration::from_millis;
         let heard = |counts: &mut LoadCounts, workload, called, now| {
             counts.record(

@@ -3,8 +3,8 @@
 use crate::load_meter::SecondSummary;
 use daemon::Failure;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use parking_lot::Mutex;
 use std::io::Write;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How many seconds the throughput graph covers.
@@ -84,7 +84,7 @@ impl ProgressDisplay {
     }
 
     fn with(&self, change: impl FnOnce(&mut DisplayState)) {
-        let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut now = self.now.lock();
         change(&mut now);
         if let Some(bar) = &self.bar {
             bar.set_message(now.text());
@@ -135,7 +135,7 @@ mod tests {
             display.second(SecondSummary { done, p99_us: 2_500, ..SecondSummary::default() });
         }
         display.fault_begins("kill", "s1");
-        let text = display.now.lock().unwrap().text();
+        let text = display.now.lock().text();
         assert!(text.contains("▁▄█") && text.contains("100 op/s") && text.contains("2.5 ms"), "{text}");
         assert!(text.contains("kill of s1"), "{text}");
     }

@@ -7,7 +7,8 @@
 //! A fault that clients do not notice thus has the recovery time of a normal round.
 
 use client::Client;
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use types::{Condition, PartitionId, View};
@@ -38,7 +39,7 @@ impl RecoveryProbe {
         running.spawn(async move {
             loop {
                 let round = one_round(&client, &keys).await;
-                kept.lock().unwrap_or_else(PoisonError::into_inner).push(round);
+                kept.lock().push(round);
                 tokio::time::sleep(REST).await;
             }
         });
@@ -47,8 +48,7 @@ impl RecoveryProbe {
 
     /// Waits for the end of a round that began after `since`.
     pub(crate) async fn round_after(&self, since: Instant, at_most: Duration) {
-        let ended =
-            || self.rounds.lock().unwrap_or_else(PoisonError::into_inner).last().is_some_and(|r| r.began > since);
+        let ended = || self.rounds.lock().last().is_some_and(|r| r.began > since);
         let waited = async {
             while !ended() {
                 tokio::time::sleep(REST).await;
@@ -60,7 +60,7 @@ impl RecoveryProbe {
 
     /// The recovery time of a fault, given its start and the time at which the cluster was healthy again.
     pub(crate) fn recovery(&self, began: Instant, whole: Instant) -> Option<Duration> {
-        recovery(&self.rounds.lock().unwrap_or_else(PoisonError::into_inner), began, whole)
+        recovery(&self.rounds.lock(), began, whole)
     }
 }
 

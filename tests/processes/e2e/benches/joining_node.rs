@@ -194,14 +194,14 @@ fn store_bytes_per_second(directory: &Path) -> Result<f64> {
 /// Clients that send requests at a steady pace, and measure the latency.
 struct Steady {
     stop: Arc<AtomicBool>,
-    latencies: Arc<std::sync::Mutex<Vec<Duration>>>,
+    latencies: Arc<parking_lot::Mutex<Vec<Duration>>>,
     clients: Vec<tokio::task::JoinHandle<Result<()>>>,
 }
 
 impl Steady {
     fn start(client: &Client) -> Steady {
         let stop = Arc::new(AtomicBool::new(false));
-        let latencies = Arc::new(std::sync::Mutex::new(Vec::new()));
+        let latencies = Arc::new(parking_lot::Mutex::new(Vec::new()));
         let clients = (0..CLIENTS).map(|number| {
             let (client, stop, latencies) = (client.clone(), stop.clone(), latencies.clone());
             tokio::spawn(async move {
@@ -217,7 +217,7 @@ impl Steady {
                         client.get(key).await.context("a read")?;
                     }
                     let elapsed = began.elapsed();
-                    latencies.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(elapsed);
+                    latencies.lock().push(elapsed);
                     tokio::time::sleep(PAUSE).await;
                 }
                 Ok(())
@@ -229,7 +229,7 @@ impl Steady {
 
     /// Returns the latencies so far, and starts over.
     fn cut(&self) -> Vec<Duration> {
-        std::mem::take(&mut *self.latencies.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
+        std::mem::take(&mut *self.latencies.lock())
     }
 
     async fn stop(self) -> Result<Vec<Duration>> {
@@ -237,6 +237,6 @@ impl Steady {
         for client in self.clients {
             client.await??;
         }
-        Ok(std::mem::take(&mut *self.latencies.lock().unwrap_or_else(std::sync::PoisonError::into_inner)))
+        Ok(std::mem::take(&mut *self.latencies.lock()))
     }
 }

@@ -8,7 +8,8 @@
 use anyhow::{Context, Result, ensure};
 use client::{Client, Leaders, Options};
 use e2e::{Playground, Process, Role};
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -52,8 +53,7 @@ async fn main() -> Result<()> {
     }
     for minute in 1..=minutes {
         tokio::time::sleep_until(began + Duration::from_secs(60 * minute)).await;
-        let Writes { mut latencies, failed } =
-            std::mem::take(&mut *writes.lock().unwrap_or_else(PoisonError::into_inner));
+        let Writes { mut latencies, failed } = std::mem::take(&mut *writes.lock());
         latencies.sort_unstable();
         let at = |part: f64| {
             let latency = latencies.get((latencies.len().saturating_sub(1) as f64 * part) as usize);
@@ -90,7 +90,7 @@ async fn write_steadily(client: Client, number: u64, rate: u64, began: Instant, 
         let key = (turn * CLIENTS + number).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let outcome = client.put(format!("steady-{}", key % KEYS), VALUE.as_slice(), Condition::None).await;
         let latency = from.elapsed();
-        let mut writes = writes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writes = writes.lock();
         match outcome {
             Ok(_) => writes.latencies.push(latency),
             Err(_) => writes.failed += 1,

@@ -6,10 +6,10 @@ use catalogue::last_seeds::LastSeeds;
 use catalogue::run::{self, Caught, Programs};
 use catalogue::{Bug, Catalogue, Catcher, scratch, table, workspace};
 use clap::Parser;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
@@ -113,12 +113,12 @@ fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> 
             scope.spawn(|| {
                 while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let result = work(item);
-                    results.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(result);
+                    results.lock().push(result);
                 }
             });
         }
     });
-    results.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner)
+    results.into_inner()
 }
 
 /// The directory that this program was built in: `target`, unless Cargo's settings say otherwise.

@@ -3,11 +3,11 @@
 
 use clap::Parser;
 use client_sim::{Story, run};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::num::ParseIntError;
 use std::ops::Range;
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Simulate programs that use the client library. The exit code is 1 if a promise was violated.
@@ -46,7 +46,7 @@ struct Tally {
 }
 
 fn work(arguments: &Arguments, tally: &Mutex<Tally>, end: Option<Instant>) {
-    let tally = || tally.lock().unwrap_or_else(PoisonError::into_inner);
+    let tally = || tally.lock();
     while end.is_none_or(|end| Instant::now() < end) {
         let Some(seed) = tally().left.next() else { return };
         let story = arguments.story.unwrap_or(Story::of_seed(seed));
@@ -81,7 +81,7 @@ fn main() -> ExitCode {
     let end = arguments.minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * minutes));
     let tally = Mutex::new(Tally { left: arguments.seeds.clone(), failed: 0, counts: BTreeMap::new() });
     std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(|| work(&arguments, &tally, end)))));
-    let Tally { failed, counts, .. } = tally.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let Tally { failed, counts, .. } = tally.into_inner();
     counts.iter().for_each(|(what, count)| println!("{count:>9} {what}"));
     println!("{failed:>9} seeds failed");
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }

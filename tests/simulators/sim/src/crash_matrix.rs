@@ -9,10 +9,10 @@
 use crate::crash_trap::{CrashPoint, CrashTrap, Moment, Output, RoleName};
 use crate::world::run_trapped;
 use crate::{Scenario, TraceDetail, Violation};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use Output::{Sends, Tells, Writes};
 use RoleName::{Follower, None as Nothing, OutOfService, Serving, Starting, TakingOver};
@@ -173,12 +173,12 @@ fn in_parallel<T: Sync, R: Send>(items: &[T], threads: u64, work: impl Fn(&T) ->
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     let Some(item) = items.get(number) else { return };
                     let result = work(item);
-                    results.lock().unwrap_or_else(PoisonError::into_inner).push((number, result));
+                    results.lock().push((number, result));
                 }
             });
         }
     });
-    let mut results = results.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut results = results.into_inner();
     results.sort_by_key(|(number, _)| *number);
     results.into_iter().map(|(_, result)| result).collect()
 }

@@ -2,11 +2,12 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line program's output")]
 
 use clap::Parser;
+use parking_lot::Mutex;
 use sim::large_cluster::{LargeCluster, NodeCosts, ViewleaderCosts};
 use sim::{Counts, Report, Scenario, TraceDetail};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex};
 use std::time::Instant;
 use types::NodeId;
 
@@ -118,7 +119,7 @@ fn main() -> ExitCode {
                     if failed && !arguments.keep_going {
                         stop.store(true, Ordering::Relaxed);
                     }
-                    let mut total = total.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+                    let mut total = total.lock();
                     total.0 = total.0.plus(report.counts);
                     total.1 += 1;
                     total.3 = total.3.wrapping_add(report.hash.rotate_left(seed as u32));
@@ -133,7 +134,7 @@ fn main() -> ExitCode {
             });
         }
     });
-    let (counts, run, mut failed, traces) = total.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let (counts, run, mut failed, traces) = total.into_inner();
     let seconds = began.elapsed().as_secs_f64();
     println!("{run} seeds in {seconds:.1} s ({:.0} per minute)", run as f64 * 60.0 / seconds.max(1e-9));
     println!("{}", format!("{counts:?}").replace("Counts { ", "").replace(" }", ""));

@@ -5,11 +5,12 @@
 
 use crate::Error;
 use crate::process::volume_space::VolumeSpace;
+use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use types::health::{Severity, Trouble};
 
@@ -61,10 +62,6 @@ pub(super) struct DiskState {
     pub(super) free_bytes: Option<u64>,
 }
 
-fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl DiskWatch {
     pub(super) fn begin(watched: Watched<'_>, files: Arc<dyn wal::Files>) -> Result<DiskWatch, Error> {
         let failed = |source| Error::Io { action: "watch", path: watched.data_dir.to_owned(), source };
@@ -82,7 +79,7 @@ impl DiskWatch {
 
     /// Must be called every `interval`. Time in which the process did not run then doesn't count against the disk.
     pub(super) fn look(&mut self, interval: Duration) -> DiskState {
-        let shared = lock(&self.shared);
+        let shared = self.shared.lock();
         if self.seen_round == shared.round_began {
             self.seen_for += interval;
         } else {
@@ -115,7 +112,7 @@ impl Checker {
         for round in (0..PROBE_EVERY_ROUNDS).cycle() {
             std::thread::sleep(ROUND_PAUSE);
             let Some(shared) = shared.upgrade() else { return };
-            lock(&shared).round_began = Some(Instant::now());
+            shared.lock().round_began = Some(Instant::now());
             let missing = self.missing();
             misses = if missing.is_some() { misses + 1 } else { 0 };
             let misses_max = if missing == Some(&self.directory) { DIRECTORY_MISSES_MAX } else { ENTRY_MISSES_MAX };
@@ -127,7 +124,7 @@ impl Checker {
                 let volumes = [&self.directory, &self.log].map(|folder| VolumeSpace::of(folder));
                 state.free_bytes = volumes.iter().flatten().map(|volume| volume.free_bytes).min();
             }
-            *lock(&shared) = Shared { round_began: None, state: state.clone() };
+            *shared.lock() = Shared { round_began: None, state: state.clone() };
         }
     }
 

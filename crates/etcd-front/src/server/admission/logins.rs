@@ -17,7 +17,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tls::TenantAuthority;
 use tokio::sync::{Mutex, Notify, Semaphore, watch};
@@ -69,7 +69,7 @@ pub(crate) struct Logins {
     is_wanted: Notify,
     /// Passwords take at most half of the processors.
     processors: Arc<Semaphore>,
-    guesses: std::sync::Mutex<Guesses>,
+    guesses: parking_lot::Mutex<Guesses>,
 }
 
 impl Logins {
@@ -148,7 +148,7 @@ impl Logins {
             .get(&name)
             .filter(|user| !user.password.is_empty())
             .ok_or(Refusal::InvalidAuthToken)?;
-        let mut guesses = self.guesses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guesses = self.guesses.lock();
         guesses.check((namespace.clone(), name), tag, tag_of(user))?;
         Ok(user)
     }

@@ -15,8 +15,9 @@ use bytes::Bytes;
 use client::{Found, WatchEvent};
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use store::Items;
 use tls::Holder;
@@ -109,10 +110,6 @@ impl Hosted {
         }
     }
 
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<Name, Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn entry<'a>(&self, entries: &'a mut BTreeMap<Name, Entry>, name: &Name) -> &'a mut Entry {
         entries.entry(name.clone()).or_insert_with(|| {
             let leases = LeaseTime::new(&self.namespaces.log(name), &self.uptimes);
@@ -130,7 +127,7 @@ impl Hosted {
 
     /// Loads a namespace for good.
     pub(crate) fn pin(&self, name: &Name) -> Arc<Service> {
-        let entries = &mut self.entries();
+        let entries = &mut self.entries.lock();
         let entry = self.entry(entries, name);
         entry.has_port = true;
         self.load(name, entry)
@@ -146,7 +143,7 @@ impl Hosted {
             head => head.map_err(|error| Refusal::from(&error))?,
         };
         let credential = head.credential(&holder.id).ok_or(REVOKED)?.clone();
-        let entries = &mut self.entries();
+        let entries = &mut self.entries.lock();
         let entry = self.entry(entries, &name);
         entry.observe(Some(head));
         Ok((self.load(&name, entry), credential))
@@ -154,7 +151,7 @@ impl Hosted {
 
     fn observe(&self, name: &Name, head: Result<Head, Error>) {
         self.unserved.observe(name, head.as_ref());
-        let entries = &mut self.entries();
+        let entries = &mut self.entries.lock();
         let is_of_tenant = head.as_ref().is_ok_and(|head| head.credentials.is_some() && !head.is_removed);
         if !is_of_tenant && !entries.contains_key(name) {
             return;
@@ -209,7 +206,7 @@ impl Hosted {
             entry.head.is_some() && entry.heard_at.elapsed() > WATCH_RESTART_EVERY + WATCH_RESTART_EVERY / 2
         };
         let silent: Vec<Name> =
-            self.entries().iter().filter(|(_, entry)| is_silent(entry)).map(|(name, _)| name.clone()).collect();
+            self.entries.lock().iter().filter(|(_, entry)| is_silent(entry)).map(|(name, _)| name.clone()).collect();
         let ask = |name: Name| async move { self.observe(&name, self.namespaces.log(&name).head().await) };
         stream::iter(silent).for_each_concurrent(READS_AT_ONCE, ask).await;
     }
@@ -223,7 +220,7 @@ impl Hosted {
             };
             let Some((name, Part::Head)) = Name::of_key(&key) else { continue };
             let stored = Found { value: value.unwrap_or_default(), version };
-            if let Some(service) = self.entries().get(&name).and_then(|entry| entry.service.as_ref()) {
+            if let Some(service) = self.entries.lock().get(&name).and_then(|entry| entry.service.as_ref()) {
                 service.namespace.note_head(&stored);
             }
             if self.unload_after.is_some() {
@@ -243,7 +240,7 @@ impl Hosted {
     }
 
     fn tick(&self, unload_after: Duration) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let mut wakes = 0;
         self.common.memory.set_namespaces(entries.len());
         for (name, entry) in entries.iter_mut() {
@@ -267,7 +264,7 @@ impl Hosted {
     /// P53 (recovery): probes the namespaces in turn, so that one partition that is down doesn't make all fronts unready.
     pub(crate) async fn keep_contact(&self) {
         let ask = |turn: usize| {
-            let entries = self.entries();
+            let entries = self.entries.lock();
             let log = entries.keys().nth(turn % entries.len().max(1)).map(|name| self.namespaces.log(name));
             let answers = async move {
                 match log {
@@ -310,7 +307,7 @@ impl Hosted {
                 Task { trouble, ..report::loading(name) }
             }
         };
-        self.entries().iter().map(task).chain(self.unserved.tasks(2 * WATCH_RESTART_EVERY)).collect()
+        self.entries.lock().iter().map(task).chain(self.unserved.tasks(2 * WATCH_RESTART_EVERY)).collect()
     }
 
     pub(crate) fn metrics(&self) -> Vec<NamespaceMetrics> {
@@ -323,6 +320,6 @@ impl Hosted {
                 counters: None,
             },
         };
-        self.entries().iter().filter(|(_, entry)| !entry.is_gone()).map(metrics).collect()
+        self.entries.lock().iter().filter(|(_, entry)| !entry.is_gone()).map(metrics).collect()
     }
 }

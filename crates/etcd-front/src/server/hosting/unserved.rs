@@ -2,8 +2,8 @@
 
 use super::report;
 use crate::storage::{Error, Head, Name};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::health::Task;
@@ -14,7 +14,7 @@ pub(super) struct Unserved(Mutex<BTreeMap<Name, (Task, Instant)>>);
 
 impl Unserved {
     pub(super) fn observe(&self, name: &Name, head: Result<&Head, &Error>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         match head {
             Ok(head) if head.credentials.is_none() && !head.is_removed => {
                 all.insert(name.clone(), (report::unserved(name, head), Instant::now()));
@@ -26,7 +26,7 @@ impl Unserved {
 
     /// Forgets a namespace that the store has not named for `silence_max`: no watch reports that a cold copy lacks it.
     pub(super) fn tasks(&self, silence_max: Duration) -> Vec<Task> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, (_, heard_at)| heard_at.elapsed() <= silence_max);
         all.values().map(|(task, _)| task.clone()).collect()
     }

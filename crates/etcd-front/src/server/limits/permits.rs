@@ -3,8 +3,9 @@
 use crate::namespace::CALL_TIMEOUT;
 use crate::refusal::Refusal;
 use crate::storage::Name;
+use parking_lot::Mutex;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
@@ -89,7 +90,7 @@ impl LimitWarning {
     }
 
     pub(crate) fn raise(&self) {
-        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged_at = self.logged_at.lock();
         if logged_at.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
             *logged_at = Some(Instant::now());
             tracing::warn!(namespace = %self.namespace, "has reached its limit of {}", self.what);

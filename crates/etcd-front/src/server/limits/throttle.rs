@@ -2,8 +2,9 @@
 
 use crate::refusal::Refusal;
 use crate::storage::Settings;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
@@ -116,7 +117,7 @@ impl Throttle {
         if settings.requests_per_second == 0 && settings.bytes_per_second == 0 {
             return Ok(Duration::ZERO);
         }
-        let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut accounts = self.accounts.lock();
         let [of_requests, of_bytes] = &mut *accounts;
         let now = Instant::now();
         let for_requests = of_requests.delay(settings.requests_per_second, now);

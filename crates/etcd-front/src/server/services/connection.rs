@@ -5,10 +5,11 @@ use crate::refusal::Refusal;
 use crate::server::admission::sender::{AuthToken, Certificate, Sender};
 use crate::server::limits::permits::Permit;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tls::Holder;
 use tokio::net::TcpStream;
@@ -88,15 +89,11 @@ impl Connection {
         self
     }
 
-    fn unsent(&self) -> MutexGuard<'_, BTreeMap<u64, Progress>> {
-        self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn track(self: &Arc<Self>, bytes: usize, room: Option<Permit>) -> Arc<Unsent> {
         let moved_at = Instant::now();
         let serial = self.serial.fetch_add(1, Ordering::Relaxed);
         let deadline = moved_at + SEND_MAX + Duration::from_micros(bytes as u64);
-        self.unsent().insert(serial, Progress { deadline, moved_at, has_room: room.is_some() });
+        self.unsent.lock().insert(serial, Progress { deadline, moved_at, has_room: room.is_some() });
         Arc::new(Unsent { connection: self.clone(), serial, _room: room })
     }
 
@@ -109,7 +106,7 @@ impl Connection {
                 let patience = if is_pressed && answer.has_room { PRESSED_SEND_MAX } else { SEND_MAX };
                 now >= answer.deadline.min(answer.moved_at + patience)
             };
-            if self.unsent().values().any(has_stalled) {
+            if self.unsent.lock().values().any(has_stalled) {
                 return;
             }
         }
@@ -123,7 +120,7 @@ impl Unsent {
 
     /// The HTTP library asks for a piece only when the client has read earlier ones.
     pub(crate) fn piece(self: &Arc<Self>, bytes: Vec<u8>) -> Bytes {
-        self.connection.unsent().entry(self.serial).and_modify(|answer| answer.moved_at = Instant::now());
+        self.connection.unsent.lock().entry(self.serial).and_modify(|answer| answer.moved_at = Instant::now());
         self.clone().whole(bytes)
     }
 }
@@ -136,7 +133,7 @@ impl AsRef<[u8]> for Piece {
 
 impl Drop for Unsent {
     fn drop(&mut self) {
-        self.connection.unsent().remove(&self.serial);
+        self.connection.unsent.lock().remove(&self.serial);
     }
 }
 

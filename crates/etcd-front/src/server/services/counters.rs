@@ -3,9 +3,10 @@
 use super::call::Method;
 use crate::storage::{Head, Name};
 use daemon::durations::Durations;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Code;
@@ -79,13 +80,13 @@ pub(crate) struct NamespaceMetrics {
 
 impl Counters {
     pub(crate) fn note_end(&self, method: Method, code: Code) {
-        let mut handled = self.handled.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut handled = self.handled.lock();
         *handled.entry((method, code as i32)).or_default() += 1;
     }
 
     /// How many calls of each method have ended with each code.
     pub(crate) fn handled(&self) -> BTreeMap<(Method, i32), u64> {
-        self.handled.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.handled.lock().clone()
     }
 
     /// Call it about once a second. It leaves out the sizes.
@@ -93,7 +94,7 @@ impl Counters {
         let bytes = self.received_bytes.get() + self.sent_bytes.get();
         let at = Instant::now();
         let totals = [self.reads.get(), self.writes.get(), self.limited.get(), bytes];
-        let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = self.samples.lock();
         if samples.is_empty() {
             let durations = vec![0; self.durations.counts().len()];
             samples.push_back(Sample { at, totals: [0; 4], durations });

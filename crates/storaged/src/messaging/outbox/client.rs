@@ -15,8 +15,8 @@ use crate::messaging::client_request::ClientRequest;
 use dispatcher::Response;
 use dispatcher::memory::{Held, REQUESTS, STREAMS};
 use futures::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -144,7 +144,7 @@ impl State {
 impl ClientOutbox {
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing that runs under the lock leaves the state half-changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// The client has sent `count` requests with `bytes` in all. Each gets exactly one answer.

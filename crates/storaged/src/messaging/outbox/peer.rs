@@ -9,7 +9,7 @@ use crate::messaging::log_position::LogPosition;
 use bytes::Bytes;
 use daemon::KnownMarks;
 use dispatcher::memory::{Held, PEERS};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -102,7 +102,7 @@ impl PeerOutbox {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing that runs under the lock leaves the state half-changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn peer(&self) -> NodeId {

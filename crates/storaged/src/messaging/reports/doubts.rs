@@ -1,7 +1,7 @@
 //! Descriptions of transactions in doubt, for `dhtctl status`.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 /// The most transactions that a heartbeat describes.
 pub(crate) const DOUBTS_MAX: usize = 8;
@@ -12,11 +12,11 @@ pub(crate) struct Doubts(Mutex<BTreeMap<usize, Vec<String>>>);
 
 impl Doubts {
     pub(crate) fn replace(&self, shard: usize, lines: Vec<String>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, lines);
+        self.0.lock().insert(shard, lines);
     }
 
     /// At most [`DOUBTS_MAX`] descriptions.
     pub(crate) fn some(&self) -> Vec<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().flatten().take(DOUBTS_MAX).cloned().collect()
+        self.0.lock().values().flatten().take(DOUBTS_MAX).cloned().collect()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A partition has one open check at a time, and reports only leases that the leader has named. That bounds the memory.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use types::{AttemptId, GrantAnswer, GrantQuestion, LeaseId, PartitionId};
 use wire::v1;
@@ -26,13 +26,13 @@ pub(crate) struct GrantInbox {
 
 impl GrantInbox {
     pub(crate) fn push(&self, input: GrantInput) {
-        self.inputs.lock().unwrap_or_else(PoisonError::into_inner).push(input);
+        self.inputs.lock().push(input);
         self.arrived.notify_one();
     }
 
     /// Waits for inputs. None is lost if the wait is cancelled.
     pub(crate) async fn take(&self) -> Vec<GrantInput> {
         self.arrived.notified().await;
-        std::mem::take(&mut self.inputs.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.inputs.lock())
     }
 }

@@ -1,7 +1,8 @@
 //! Incidents that the viewleader must act on. Each is sent at once, as a message of its own.
 
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::Notify;
 use types::{NodeId, PartitionId, Term};
 use wire::convert::nodes_to_wire;
@@ -38,31 +39,27 @@ impl Incidents {
         Incidents { state: Mutex::default(), hurry }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// P16 (starting a term): the new replicas hold the log and can be activated.
     pub(crate) fn activated(&self, partition: PartitionId, term: Term) {
-        self.lock().activated.insert(partition, term);
+        self.state.lock().activated.insert(partition, term);
         self.hurry.notify_one();
     }
 
     /// P19 (failover): a primary here makes no progress.
     pub(crate) fn stuck(&self, partition: PartitionId, stuck: Stuck) {
-        self.lock().stuck.insert(partition, stuck);
+        self.state.lock().stuck.insert(partition, stuck);
         self.hurry.notify_one();
     }
 
     /// P3 (damage): a replica here is damaged.
     pub(crate) fn damaged(&self, partition: PartitionId, term: Term) {
-        self.lock().damaged.insert(partition, term);
+        self.state.lock().damaged.insert(partition, term);
         self.hurry.notify_one();
     }
 
     /// A peer refused a connection: its process has ended.
     pub(crate) fn suspect(&self, node: NodeId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.suspects.insert(node) {
             state.unsent_suspects.insert(node);
             self.hurry.notify_one();
@@ -71,19 +68,19 @@ impl Incidents {
 
     /// A peer is reachable again.
     pub(crate) fn trust(&self, node: NodeId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.suspects.remove(&node);
         state.unsent_suspects.remove(&node);
     }
 
     pub(super) fn send_again(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.unsent_suspects = state.suspects.clone();
     }
 
     /// Removes and returns at most `count` unsent incidents, the most urgent first.
     pub(crate) fn take(&self, count: usize) -> Vec<Message> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut messages = Vec::new();
         while messages.len() < count {
             let message = if let Some(node) = state.unsent_suspects.pop_first() {

@@ -1,7 +1,7 @@
 //! The leases that keys on this node are bound to. The viewleader says when one of them has ended.
 
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use types::LeaseId;
 
 const PER_HEARTBEAT_MAX: usize = 10_000;
@@ -19,13 +19,9 @@ struct State {
 }
 
 impl Leases {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A shard begins or ceases to serve keys that are bound to this lease.
     pub(crate) fn rely(&self, shard: usize, lease: LeaseId, begins: bool) {
-        let state = &mut *self.lock();
+        let state = &mut *self.state.lock();
         let shards = state.shards.entry(lease).or_default();
         if begins {
             shards.insert(shard);
@@ -42,12 +38,12 @@ impl Leases {
 
     /// Leases that this session has not sent, as many as fit into a heartbeat.
     pub(crate) fn take(&self) -> Vec<u64> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         std::iter::from_fn(|| state.unsent.pop_first()).take(PER_HEARTBEAT_MAX).map(|lease| lease.0).collect()
     }
 
     pub(super) fn send_again(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.unsent = state.shards.keys().copied().collect();
     }
 }

@@ -3,7 +3,8 @@
 
 use daemon::durations::{Durations, durations};
 use hdrhistogram::Histogram;
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use types::PartitionId;
 use wire::requests::ClientOperation;
@@ -93,7 +94,7 @@ impl RequestCounts {
     /// Counts requests whose answers are about to be sent, and empties `answered`. Shards call this once for many requests.
     pub(crate) fn count(&self, answered: &mut Vec<Answered>) {
         let now = Instant::now();
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         for Answered { began, changes, kind, .. } in answered.drain(..) {
             let count = if changes { &mut counts.writes } else { &mut counts.reads };
             *count = count.saturating_add(1);
@@ -106,12 +107,12 @@ impl RequestCounts {
 
     /// How many writes the node has answered since it has started.
     pub(crate) fn all_writes(&self) -> u64 {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).all_writes
+        self.counts.lock().all_writes
     }
 
     /// The traffic since the last report, with reads and writes per second. `None` if the last report was less than a second ago.
     pub(crate) fn take(&self) -> Option<v1::Traffic> {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let elapsed = counts.since.elapsed();
         if elapsed < REPORT_EVERY {
             return None;
@@ -143,12 +144,12 @@ mod tests {
         requests.count(&mut vec![answered(began, Kind::Write); 2]);
         assert_eq!(requests.take(), None);
         let two_seconds_ago = Instant::now() - Duration::from_secs(2);
-        requests.counts.lock().unwrap().since = two_seconds_ago;
+        requests.counts.lock().since = two_seconds_ago;
         requests.count(&mut vec![answered(began, Kind::Read); 6]);
         let report = requests.take().unwrap();
         assert_eq!((report.reads, report.writes, report.counts.iter().sum::<u32>()), (3, 1, 8));
         assert!(report.latencies_us.iter().all(|us| (20_000..10_000_000).contains(us)), "{report:?}");
-        requests.counts.lock().unwrap().since = two_seconds_ago;
+        requests.counts.lock().since = two_seconds_ago;
         assert_eq!(requests.take(), Some(v1::Traffic::default()));
     }
 }

@@ -1,7 +1,7 @@
 //! P79 (far nodes): the round trips to other nodes. A heartbeat contains only those that have changed noticeably.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use types::NodeId;
 use wire::v1;
@@ -20,18 +20,14 @@ struct State {
 }
 
 impl RoundTrips {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the measurements before these.
     pub(crate) fn replace(&self, measured: BTreeMap<NodeId, Duration>) -> BTreeMap<NodeId, Duration> {
-        std::mem::replace(&mut self.lock().measured, measured)
+        std::mem::replace(&mut self.0.lock().measured, measured)
     }
 
     /// The changes since the last call.
     pub(crate) fn take(&self) -> Vec<v1::RoundTrip> {
-        let State { measured, sent } = &mut *self.lock();
+        let State { measured, sent } = &mut *self.0.lock();
         let mut changes = Vec::new();
         for (peer, time) in measured {
             if sent.get(peer).is_none_or(|sent| sent.abs_diff(*time) > CHANGE_MIN.max(*sent / 8)) {
@@ -47,7 +43,7 @@ impl RoundTrips {
     }
 
     pub(super) fn send_again(&self) {
-        self.lock().sent.clear();
+        self.0.lock().sent.clear();
     }
 }
 

@@ -1,8 +1,9 @@
 //! The partitions that this node serves as primary, and how their followers keep up.
 
+use parking_lot::Mutex;
 use replcore::{Hindrance, Replica};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use types::{NodeId, PartitionId, Seq, Term};
@@ -67,13 +68,9 @@ impl Serving {
         Serving { state: Mutex::default(), hurry }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// This node begins (`Some`) or ceases (`None`) to serve a partition.
     pub(crate) fn set_term(&self, partition: PartitionId, serves: Option<(Term, Followers)>, now: Instant) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.changed.insert(partition);
         state.served.remove(&partition);
         if let Some((term, followers)) = serves {
@@ -83,7 +80,7 @@ impl Serving {
     }
 
     pub(crate) fn set_followers(&self, partition: PartitionId, followers: Followers, now: Instant) {
-        let state = &mut *self.lock();
+        let state = &mut *self.state.lock();
         let Some(served) = state.served.get_mut(&partition) else { return };
         let sent = (&served.behind, served.filled, served.is_blocked, served.hindrance);
         if sent != (&followers.behind, followers.filled, followers.is_blocked, followers.hindrance) {
@@ -97,12 +94,12 @@ impl Serving {
     }
 
     pub(crate) fn partitions(&self) -> BTreeSet<PartitionId> {
-        self.lock().served.keys().copied().collect()
+        self.state.lock().served.keys().copied().collect()
     }
 
     /// How many followers are behind, and for how long the first one has been.
     pub(crate) fn lag(&self) -> (usize, Duration) {
-        let state = self.lock();
+        let state = self.state.lock();
         let since = state.served.values().filter_map(|served| served.behind_since).min();
         let followers = state.served.values().map(|served| served.behind.len()).sum();
         (followers, since.map_or(Duration::ZERO, |since| since.elapsed()))
@@ -110,19 +107,19 @@ impl Serving {
 
     /// The followers that are behind and have confirmed nothing new for [`STUCK_AFTER`].
     pub(crate) fn stuck_followers(&self, now: Instant) -> BTreeSet<NodeId> {
-        let state = self.lock();
+        let state = self.state.lock();
         let confirmed = state.served.values().flat_map(|served| &served.confirmed);
         confirmed.filter(|(.., since)| *since + STUCK_AFTER <= now).map(|(node, ..)| *node).collect()
     }
 
     /// The time since this node last began to serve a partition.
     pub(crate) fn served_for_ms(&self) -> u32 {
-        self.lock().began.map_or(0, |began| u32::try_from(began.elapsed().as_millis()).unwrap_or(u32::MAX))
+        self.state.lock().began.map_or(0, |began| u32::try_from(began.elapsed().as_millis()).unwrap_or(u32::MAX))
     }
 
     /// The changes since the last call.
     pub(crate) fn take(&self) -> Vec<v1::Serving> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let sent = std::mem::take(&mut state.changed).into_iter().map(|partition| {
             let served = state.served.get(&partition);
             v1::Serving {
@@ -143,7 +140,7 @@ impl Serving {
     }
 
     pub(super) fn send_again(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.changed = state.served.keys().copied().collect();
     }
 }

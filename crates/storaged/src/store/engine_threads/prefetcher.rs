@@ -6,8 +6,9 @@
 use super::{ReplyTo, reply};
 use crate::messaging::shard_inbox::Completion;
 use engine::{Engine, Keyspace};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use types::RecordKey;
 
 const THREADS_MAX: usize = 16;
@@ -113,7 +114,7 @@ impl Prefetcher {
 impl Shared {
     fn jobs(&self) -> MutexGuard<'_, Jobs> {
         // Nothing that runs under the lock can panic halfway.
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.jobs.lock()
     }
 
     fn work(&self) {

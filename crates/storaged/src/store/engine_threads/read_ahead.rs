@@ -4,7 +4,7 @@
 //! per read, that would allow about a thousand changes per second. So several threads read these pages first.
 
 use engine::{ApplyBatch, Engine};
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::thread;
 
 const THREADS_MAX: usize = 16;
@@ -17,7 +17,7 @@ pub(super) fn read_ahead(engine: &dyn Engine, batches: &[ApplyBatch]) {
     let threads = (keys.clone().count() / CHANGES_PER_THREAD_MIN).min(THREADS_MAX);
     let keys = Mutex::new(keys);
     // Only `next` runs under the lock.
-    let next = || keys.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let next = || keys.lock().next();
     thread::scope(|scope| {
         for _ in 0..threads {
             let read = || std::iter::from_fn(next).for_each(|(keyspace, key)| engine.warm(keyspace, key));

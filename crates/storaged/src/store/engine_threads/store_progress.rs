@@ -7,7 +7,8 @@
 //! made by a task of this process. So the time in which the process is paused or gets no CPU time does not count.
 
 use daemon::health::{Health, Source};
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use types::health::Severity;
@@ -55,7 +56,7 @@ impl StoreProgress {
     }
 
     fn set_call(&self, call: Option<Call>) {
-        let ended = std::mem::replace(&mut *self.call.lock().unwrap_or_else(PoisonError::into_inner), call);
+        let ended = std::mem::replace(&mut *self.call.lock(), call);
         if ended.is_some_and(|ended| ended.seen_for > ended.may_take) {
             self.health.set(Source::StateStore, None);
         }
@@ -72,7 +73,7 @@ impl StoreProgress {
     }
 
     fn check(&self) {
-        let mut call = self.call.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut call = self.call.lock();
         let Some(call) = call.as_mut() else { return };
         call.seen_for += CHECK_EVERY;
         if call.seen_for > call.may_take {

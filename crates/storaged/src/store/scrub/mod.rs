@@ -20,9 +20,10 @@ use crate::store::disk::shared_log::WalSharedLog;
 use crate::store::disk_space::volumes::Layout;
 use daemon::Environment;
 use engine::Engine;
+use parking_lot::{Mutex, MutexGuard};
 use record::{Damage, ScrubRecord};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::Notify;
 
 const RECORD_FILE: &str = "verification";
@@ -87,7 +88,7 @@ impl Scrub {
     }
 
     pub(crate) fn record(&self) -> MutexGuard<'_, ScrubRecord> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+        self.record.lock()
     }
 
     /// Begins a pass at once, instead of the one that may be running. Returns its number. If the pass finds damage, a
@@ -107,7 +108,7 @@ impl Scrub {
 
     /// Writes the record to disk. Blocks. A failure only means that work is repeated.
     fn save(&self) {
-        let _saving = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
+        let _saving = self.saving.lock();
         let content = self.record().encode();
         if let Err(error) = daemon::data_directory::write_atomically(&self.data_dir.join(RECORD_FILE), &content) {
             tracing::warn!(%error, "cannot save the progress of the verification");

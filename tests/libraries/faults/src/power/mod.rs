@@ -24,10 +24,11 @@ pub use calls::report_calls;
 pub use tracer::TracedProcess;
 pub use unsynced::{Loss, Losses, Mishap};
 
+use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use unsynced::{Stall, Trap, Unsynced};
 
 /// The disk under one directory.
@@ -98,7 +99,7 @@ impl Disk {
     }
 
     fn unsynced(&self) -> MutexGuard<'_, Unsynced> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,11 +8,12 @@ use nix::sys::ptrace::{self, Options};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -149,7 +150,7 @@ impl Tracer {
     }
 
     fn step(&mut self, thread: Pid, record: impl FnOnce(&mut Unsynced) -> io::Result<Next>) {
-        let mut disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut disk = self.disk.lock();
         let next = record(&mut disk).unwrap_or_else(|error| {
             let was_killed = ptrace::getevent(thread).is_err();
             if !was_killed && error.kind() != io::ErrorKind::NotFound {

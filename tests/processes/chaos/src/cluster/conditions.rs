@@ -3,9 +3,10 @@
 use crate::history::History;
 use crate::network::LinkState;
 use faults::Fault;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -80,7 +81,7 @@ impl ConditionLog {
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History<Conditions>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn change(&self, change: impl FnOnce(&mut Conditions)) {

@@ -1,10 +1,10 @@
 //! The directory with all files of a run. It is removed at the end, or kept for inspection if the run failed.
 
 use crate::error::Error;
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -31,7 +31,7 @@ impl WorkDirectory {
             .tempdir()
             .map_err(Error::machine("create a temporary directory (TMPDIR selects another place)"))?;
         let path = directory.path().to_owned();
-        *LEFT_BY_A_PANIC.lock().unwrap_or_else(PoisonError::into_inner) = Some(path.clone());
+        *LEFT_BY_A_PANIC.lock() = Some(path.clone());
         Ok(WorkDirectory { directory: Some(directory), path })
     }
 
@@ -58,7 +58,7 @@ pub(crate) fn clean_up_on_panic() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         kill_children();
-        let left = LEFT_BY_A_PANIC.try_lock().ok().and_then(|mut left| left.take());
+        let left = LEFT_BY_A_PANIC.try_lock().and_then(|mut left| left.take());
         if let Some(path) = left {
             // If this fails, the files remain in the directory for temporary files.
             let _left = std::fs::remove_dir_all(path);

@@ -15,11 +15,11 @@
 
 use crate::error::Error;
 use crate::random::Random;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 const PORT: u16 = 7000;
 /// How many networks 10.N.0.0/16 to try.
@@ -71,7 +71,7 @@ impl Namespaces {
 
     /// Starts or stops dropping the packets from one slot to another.
     pub(crate) fn cut(&self, from: usize, to: usize, wanted: bool) -> Result<(), Error> {
-        let mut cut = self.cut.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cut = self.cut.lock();
         if cut.contains(&(from, to)) == wanted {
             return Ok(());
         }

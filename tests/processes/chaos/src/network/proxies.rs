@@ -11,10 +11,11 @@
 use super::link::Link;
 use crate::error::Error;
 use crate::random::Random;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -85,14 +86,14 @@ impl Proxies {
         };
         let mut serving = JoinSet::new();
         serving.spawn(serve(listener, proxy.server.clone(), self.links.clone()));
-        *proxy.open.lock().unwrap_or_else(PoisonError::into_inner) = Some(serving);
+        *proxy.open.lock() = Some(serving);
         Ok(())
     }
 
     /// Closes the proxy of a server and all its connections.
     pub(crate) fn close(&self, index: usize) {
         if let Some(proxy) = self.proxies.get(index) {
-            proxy.open.lock().unwrap_or_else(PoisonError::into_inner).take();
+            proxy.open.lock().take();
         }
     }
 }

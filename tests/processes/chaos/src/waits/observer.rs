@@ -11,9 +11,10 @@ use crate::error::Error;
 use crate::recovery_probe::key_per_partition;
 use check::report::Wait;
 use client::{Client, Coordination, Leaders};
+use parking_lot::Mutex;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -40,13 +41,9 @@ pub(crate) struct Observer {
 struct Notes(Arc<Mutex<(Facts, Vec<LongWait>)>>);
 
 impl Notes {
-    fn lock(&self) -> MutexGuard<'_, (Facts, Vec<LongWait>)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn stall_since(&self, began: Instant, what: &'static str) {
         if began.elapsed() > STALL_MIN {
-            self.lock().0.stalls.push(Stall { what, began, ended: Instant::now() });
+            self.0.lock().0.stalls.push(Stall { what, began, ended: Instant::now() });
         }
     }
 }
@@ -78,7 +75,7 @@ impl Observer {
                 host: slot.http.ip().to_string(),
                 log: slot.log.clone(),
             });
-            notes.lock().0.servers = servers.collect();
+            notes.0.lock().0.servers = servers.collect();
             let coordination = Coordination::through(leaders.clone(), ANSWER_MAX)?;
             let grant = move || {
                 let coordination = coordination.clone();
@@ -97,7 +94,7 @@ impl Observer {
     /// Ends the observation. Returns its long waits and those of the workloads, with times that count from `zero`.
     pub(crate) async fn finish(mut self, of_workloads: Vec<LongWait>, zero: Instant) -> Vec<Wait> {
         self.tasks.shutdown().await;
-        let (mut facts, mut waits) = std::mem::take(&mut *self.notes.lock());
+        let (mut facts, mut waits) = std::mem::take(&mut *self.notes.0.lock());
         facts.conditions = self.conditions.map(|conditions| conditions.history().clone()).unwrap_or_default();
         waits.extend(of_workloads);
         explained(waits, &facts, zero)
@@ -115,7 +112,7 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if self.began.elapsed() > LONG_WAIT {
             let wait = LongWait { subject: self.subject.clone(), began: self.began, ended: Instant::now() };
-            self.notes.lock().1.push(wait);
+            self.notes.0.lock().1.push(wait);
         }
     }
 }
@@ -137,7 +134,7 @@ async fn watch_views(notes: Notes, client: Client) {
     loop {
         let view = client.view();
         if noted.replace(view.epoch) != Some(view.epoch) {
-            notes.lock().0.note_view(Instant::now(), &view);
+            notes.0.lock().0.note_view(Instant::now(), &view);
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -147,7 +144,7 @@ async fn watch_status(notes: Notes, leaders: Leaders) {
     loop {
         let status = tokio::time::timeout(ANSWER_MAX, leaders.status()).await.ok().and_then(Result::ok);
         {
-            let (now, facts) = (Instant::now(), &mut notes.lock().0);
+            let (now, facts) = (Instant::now(), &mut notes.0.lock().0);
             let leader = status.iter().flat_map(|status| &status.members).find(|member| member.role == "leader");
             if let Some(slot) = leader.and_then(|leader| facts.slot_at(&leader.address)) {
                 facts.leaders.note(now, slot);

@@ -9,8 +9,9 @@ use check::append::{Step, Transaction};
 use check::report::WorkloadResult;
 use client::{Client, PutOutcome};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use types::Condition;
 
 /// There are only a few lists at a time, replaced after a while, because each write contains the whole list.
@@ -56,12 +57,12 @@ impl Workload for AppendsWorkload {
     }
 
     fn verdict(&self, name: &str) -> WorkloadResult {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         WorkloadResult::judged(name, history.len() as u64, &check::append::check(&history))
     }
 
     fn effects(&self) -> usize {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         let done = history.iter().filter(|transaction| transaction.outcome == check::Outcome::Done);
         done.filter(|it| it.operations.iter().any(|step| matches!(step, Step::Append { .. }))).count()
     }
@@ -69,7 +70,7 @@ impl Workload for AppendsWorkload {
 
 impl AppendsWorkload {
     fn keys(&self) -> Vec<String> {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         let steps = history.iter().flat_map(|transaction| &transaction.operations);
         let keys: BTreeSet<_> = steps.map(|(Step::Append { key, .. } | Step::Read { key, .. })| key).collect();
         keys.into_iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect()
@@ -107,11 +108,11 @@ impl AppendsWorkload {
         outcome: check::Outcome,
     ) {
         let transaction = Transaction { client, called_at, answered_at, operations, outcome };
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).push(transaction);
+        self.history.lock().push(transaction);
     }
 
     fn later_than_all(&self) -> u64 {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         history.iter().map(|transaction| transaction.answered_at.unwrap_or(transaction.called_at)).max().unwrap_or(0)
             + 1
     }

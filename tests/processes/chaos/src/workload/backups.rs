@@ -12,8 +12,9 @@ use check::report::{Verdict, WorkloadResult};
 use client::{Client, Leaders, Options};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use types::PartitionId;
@@ -118,40 +119,36 @@ impl Workload for BackupWorkload {
 
     fn read_back<'a>(&'a self, _client: &'a Client) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async {
-            self.records().is_calm = true;
-            let (began, last) = (Instant::now(), self.records().created.values().map(|it| it.answered).max());
-            while self.records().points.values().max() < last.as_ref() {
+            self.records.lock().is_calm = true;
+            let (began, last) = (Instant::now(), self.records.lock().created.values().map(|it| it.answered).max());
+            while self.records.lock().points.values().max() < last.as_ref() {
                 if began.elapsed() > CATCH_UP {
-                    self.records().violation.get_or_insert("the backup did not catch up".to_owned());
+                    self.records.lock().violation.get_or_insert("the backup did not catch up".to_owned());
                     break;
                 }
                 tokio::time::sleep(EVERY / 10).await;
             }
-            self.records().is_stopped = true;
+            self.records.lock().is_stopped = true;
             Ok(())
         })
     }
 
     fn verdict(&self, name: &str) -> WorkloadResult {
-        self.records().is_stopped = true;
+        self.records.lock().is_stopped = true;
         let (verdict, sentence) = match runtime().block_on(self.restore_points()) {
             Ok(sentence) => (Verdict::Held, sentence),
             Err(sentence) => (Verdict::Violated, sentence),
         };
-        let operations = self.records().created.len() as u64;
+        let operations = self.records.lock().created.len() as u64;
         WorkloadResult { name: name.to_owned(), operations, verdict, sentence, violation: None }
     }
 
     fn effects(&self) -> usize {
-        self.records().created.values().filter(|write| write.outcome == Outcome::Done).count()
+        self.records.lock().created.values().filter(|write| write.outcome == Outcome::Done).count()
     }
 }
 
 impl BackupWorkload {
-    fn records(&self) -> MutexGuard<'_, Records> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn target(&self) -> Target {
         Target::new(self.archive.wait().0.path(), None).expect("it is a directory")
     }
@@ -168,27 +165,28 @@ impl BackupWorkload {
     async fn write(&self, worker: &WorkloadClient, step: u64) {
         let (new, old) = ((worker.number, step), (worker.number, step - PAIR_LIFE_STEPS));
         // A pair whose outcome is unknown could appear after its deletion.
-        let old = Some(old).filter(|old| self.records().created.get(old).is_some_and(|it| it.outcome == Outcome::Done));
+        let old =
+            Some(old).filter(|old| self.records.lock().created.get(old).is_some_and(|it| it.outcome == Outcome::Done));
         let transaction = self.keys(new).into_iter().fold(worker.client.transaction(), |it, key| it.put(key, "x"));
         let transaction = old.into_iter().flat_map(|old| self.keys(old)).fold(transaction, |it, key| it.delete(key));
         let keys: Vec<String> = old.into_iter().chain([new]).flat_map(|pair| self.keys(pair)).collect();
         let needs = worker.needs(&keys);
         let (called, outcome) = (Instant::now(), timed(worker, needs, transaction.commit()).await.outcome.checked());
-        let (write, records) = (Write { called, answered: Instant::now(), outcome }, &mut *self.records());
+        let (write, records) = (Write { called, answered: Instant::now(), outcome }, &mut *self.records.lock());
         records.created.insert(new, write);
         records.deleted.extend(old.map(|old| (old, write)));
     }
 
     /// An archiver has no disk, so dropping its runtime kills it, and blocking its thread pauses it.
     fn follow_and_die(&self, mut worker: WorkloadClient) {
-        while !self.records().is_stopped {
+        while !self.records.lock().is_stopped {
             let (runtime, mut random) = (runtime(), Random::new(worker.random.next()));
             runtime.block_on(async {
                 tokio::select! {
                     () = self.disturb(&mut random) => {}
                     outcome = self.follow(&worker) => {
                         if let Err(error @ (archive::Error::Foreign(_) | archive::Error::Usage(_))) = outcome {
-                            self.records().violation.get_or_insert(format!("an archiver gave up: {error}"));
+                            self.records.lock().violation.get_or_insert(format!("an archiver gave up: {error}"));
                         }
                         tokio::time::sleep(EVERY / 10).await;
                     }
@@ -201,10 +199,10 @@ impl BackupWorkload {
     /// Returns when the archiver is to be killed.
     async fn disturb(&self, random: &mut Random) {
         let mut due = Instant::now() + random.between(LIFE.0, LIFE.1);
-        while !self.records().is_stopped {
+        while !self.records.lock().is_stopped {
             tokio::time::sleep(random.between(Duration::ZERO, EVERY / 10)).await;
-            if Instant::now() > due && !self.records().is_calm {
-                self.records().faults += 1;
+            if Instant::now() > due && !self.records.lock().is_calm {
+                self.records.lock().faults += 1;
                 if random.percent(60) {
                     return;
                 }
@@ -229,7 +227,10 @@ impl BackupWorkload {
         let mut progress = archiver.progress.subscribe();
         let note_points = async {
             while progress.changed().await.is_ok() {
-                self.records().points.extend(progress.borrow().point.map(|(time_ms, at)| (time_ms, at.into_std())));
+                self.records
+                    .lock()
+                    .points
+                    .extend(progress.borrow().point.map(|(time_ms, at)| (time_ms, at.into_std())));
             }
         };
         Box::pin(archiver.follow(note_points)).await
@@ -237,10 +238,10 @@ impl BackupWorkload {
 
     /// The last point, and others at random.
     async fn restore_points(&self) -> Result<String, String> {
-        self.records().violation.clone().map_or(Ok(()), Err)?;
+        self.records.lock().violation.clone().map_or(Ok(()), Err)?;
         let failed = |error: archive::Error| format!("the backup can't be read: {error}");
         // Before the listing, because an archiver that is told to stop may write one more point.
-        let mut points = Vec::from_iter(self.records().points.clone());
+        let mut points = Vec::from_iter(self.records.lock().points.clone());
         let reader = Reader::open(self.target()).await.map_err(failed)?;
         reader.check().await.map_err(failed)?.text().map_or(Ok(()), Err)?;
         let (last, restorable) = (points.pop(), reader.restorable().await.map_err(failed)?);
@@ -262,9 +263,9 @@ impl BackupWorkload {
                     *halves.entry(pair).or_default() += 1;
                 }
             }
-            self.records().judge(*at, &halves).map_err(|why| format!("the point {time_ms} {why}"))?;
+            self.records.lock().judge(*at, &halves).map_err(|why| format!("the point {time_ms} {why}"))?;
         }
-        let (restored, all, faults) = (chosen.len(), points.len() + 1, self.records().faults);
+        let (restored, all, faults) = (chosen.len(), points.len() + 1, self.records.lock().faults);
         Ok(format!("{restored} of {all} points restored, and right; {faults} archivers killed or paused"))
     }
 }

@@ -13,9 +13,10 @@ use check::bank::{Account, Action, Transaction};
 use check::report::WorkloadResult;
 use client::{Client, Found};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 const ACCOUNTS: u64 = 12;
 /// The balance of an account that has never been written.
@@ -56,14 +57,14 @@ impl Workload for BankWorkload {
     fn read_back<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let found = client.read_together(&self.all()).await?;
-            *self.at_end.lock().unwrap_or_else(PoisonError::into_inner) = Some(accounts(&found));
+            *self.at_end.lock() = Some(accounts(&found));
             Ok(())
         })
     }
 
     fn verdict(&self, name: &str) -> WorkloadResult {
-        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let at_end = self.at_end.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut history = self.history.lock().clone();
+        let at_end = self.at_end.lock().clone();
         let Some(at_end) = at_end else {
             return never_read_back(name, history.len());
         };
@@ -80,7 +81,7 @@ impl Workload for BankWorkload {
     }
 
     fn effects(&self) -> usize {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         let is_done = |transaction: &&Transaction| transaction.outcome == check::Outcome::Done;
         history.iter().filter(is_done).filter(|it| matches!(it.action, Action::Transfer { .. })).count()
     }
@@ -148,7 +149,7 @@ impl BankWorkload {
     }
 
     fn record(&self, transaction: Transaction) {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).push(transaction);
+        self.history.lock().push(transaction);
     }
 }
 

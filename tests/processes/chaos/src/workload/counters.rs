@@ -14,8 +14,9 @@ use check::counters::{Action, Operation};
 use check::report::WorkloadResult;
 use client::{Client, PutOutcome};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use types::Condition;
 
 struct CountersWorkload {
@@ -53,14 +54,14 @@ impl Workload for CountersWorkload {
             let found = read_all(client, keys.clone()).await?;
             let value = |found: Option<client::Found>| found.map_or(0, |found| self.number(&found.value));
             let at_end = keys.into_iter().zip(found).map(|(key, found)| (key.into(), value(found))).collect();
-            *self.at_end.lock().unwrap_or_else(PoisonError::into_inner) = Some(at_end);
+            *self.at_end.lock() = Some(at_end);
             Ok(())
         })
     }
 
     fn verdict(&self, name: &str) -> WorkloadResult {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        let at_end = self.at_end.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
+        let at_end = self.at_end.lock();
         let Some(at_end) = at_end.as_ref() else {
             return never_read_back(name, history.len());
         };
@@ -68,7 +69,7 @@ impl Workload for CountersWorkload {
     }
 
     fn effects(&self) -> usize {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         let is_done = |operation: &&Operation| operation.outcome == check::Outcome::Done;
         history.iter().filter(is_done).filter(|operation| matches!(operation.action, Action::Add(_))).count()
     }
@@ -122,7 +123,7 @@ impl CountersWorkload {
         action: Action,
         outcome: check::Outcome,
     ) {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).push(Operation {
+        self.history.lock().push(Operation {
             client: worker.number,
             key: key.to_owned().into(),
             called_at: timed.called_us,

@@ -15,8 +15,9 @@ use check::locks::{Action, Operation};
 use check::report::WorkloadResult;
 use client::{Client, HeldLock, Lease, LockRequest, PutOutcome};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use types::limits::LEASE_TTL_MIN;
 use types::{Condition, Fence};
@@ -86,7 +87,7 @@ impl Workload for LocksWorkload {
     }
 
     fn verdict(&self, name: &str) -> WorkloadResult {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         if !self.was_read_back.load(Ordering::Relaxed) {
             return never_read_back(name, history.len());
         }
@@ -97,7 +98,7 @@ impl Workload for LocksWorkload {
     }
 
     fn effects(&self) -> usize {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         history.iter().filter(|entry| matches!(entry.write, Some((_, Some(_))))).count()
     }
 }
@@ -212,12 +213,12 @@ impl LocksWorkload {
         let (client, lock) = (worker.number, lock.to_owned().into());
         let (called_at, answered_at) = (timed.called_us, timed.answered_at());
         let operation = Operation { client, lock, called_at, answered_at, action, outcome };
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).push(LockRecord { operation, write });
+        self.history.lock().push(LockRecord { operation, write });
     }
 
     /// Records the final value of a key as the last write with its token.
     fn found(&self, lock: &str, key: Bytes, found: &client::Found) {
-        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.history.lock();
         // Any other value counts as token 0, which is never granted.
         let token = std::str::from_utf8(&found.value).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
         let of_token = history.iter().find(|entry| entry.operation.action == Action::Acquire(Some(token)));
@@ -299,9 +300,9 @@ mod tests {
     #[test]
     fn overlapping_writes_are_judged_by_their_versions() {
         let locks = locks();
-        *locks.history.lock().unwrap() = overlapping(11);
+        *locks.history.lock() = overlapping(11);
         assert_eq!(locks.verdict("locks").verdict, Verdict::Held);
-        *locks.history.lock().unwrap() = overlapping(13);
+        *locks.history.lock() = overlapping(13);
         assert_eq!(locks.verdict("locks").verdict, Verdict::Violated);
     }
 
@@ -311,7 +312,7 @@ mod tests {
         let found = |token: &'static str, version| client::Found { value: token.into(), version: Seq(version) };
         for (token, version, verdict) in [("5", 12, Verdict::Held), ("4", 13, Verdict::Violated)] {
             let locks = locks();
-            *locks.history.lock().unwrap() = overlapping(11);
+            *locks.history.lock() = overlapping(11);
             locks.found("lock-0", guarded("lock-0", 0).into(), &found(token, version));
             assert_eq!(locks.verdict("locks").verdict, verdict, "{token}");
         }

@@ -13,8 +13,9 @@ use check::register::{Action, Operation, Response, STEPS_MAX, judge};
 use check::report::WorkloadResult;
 use client::{Client, DeleteOutcome, PutOutcome};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use types::{Condition, MutationKind, Record, Seq, WriteOutcome};
 
 const KEYS: usize = 4;
@@ -57,31 +58,31 @@ impl Workload for RegistersWorkload {
     }
 
     fn verdict(&self, name: &str) -> WorkloadResult {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         judge(name, &history, STEPS_MAX)
     }
 
     fn effects(&self) -> usize {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         history.iter().filter(|operation| matches!(operation.response, Response::Written(_))).count()
     }
 }
 
 impl RegistersWorkload {
     fn keys(&self) -> Vec<String> {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         let keys: BTreeSet<&Bytes> = history.iter().map(|operation| &operation.key).collect();
         keys.into_iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect()
     }
 
     /// A time after all recorded answers.
     fn now(&self) -> u64 {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         history.iter().map(|operation| operation.answered_at).max().unwrap_or(0) + 1
     }
 
     fn record(&self, operation: Operation) {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).push(operation);
+        self.history.lock().push(operation);
     }
 
     async fn ask(&self, mut worker: WorkloadClient) {

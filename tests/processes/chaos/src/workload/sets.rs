@@ -11,8 +11,9 @@ use check::report::WorkloadResult;
 use check::sets::Add;
 use client::{Client, PutOutcome};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use types::Condition;
 
 /// Elements are numbered by client and then by count.
@@ -47,7 +48,7 @@ impl Workload for SetsWorkload {
                 };
                 let (client, key, called_at) = (worker.number, self.set(), added.called_us);
                 let add = Add { client, key, element, called_at, answered_at: added.answered_at(), outcome };
-                self.history.lock().unwrap_or_else(PoisonError::into_inner).push(add);
+                self.history.lock().push(add);
             }
         })
     }
@@ -58,14 +59,14 @@ impl Workload for SetsWorkload {
             // Element 0 is never added. Any value that is not a number becomes 0, which the checker reports.
             let number = |found: client::Found| str::from_utf8(&found.value).ok()?.parse().ok();
             let there = found.into_iter().flatten().map(|found| number(found).unwrap_or(0)).collect();
-            *self.there.lock().unwrap_or_else(PoisonError::into_inner) = Some(there);
+            *self.there.lock() = Some(there);
             Ok(())
         })
     }
 
     fn verdict(&self, name: &str) -> WorkloadResult {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(there) = self.there.lock().unwrap_or_else(PoisonError::into_inner).clone() else {
+        let history = self.history.lock();
+        let Some(there) = self.there.lock().clone() else {
             return never_read_back(name, history.len());
         };
         let anomalies = check::sets::check(&history, &BTreeMap::from([(self.set(), there)]));
@@ -73,14 +74,14 @@ impl Workload for SetsWorkload {
     }
 
     fn effects(&self) -> usize {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         history.iter().filter(|add| add.outcome == check::Outcome::Done).count()
     }
 }
 
 impl SetsWorkload {
     fn keys(&self) -> Vec<String> {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         history.iter().map(|add| self.key(add.element)).collect()
     }
 
@@ -104,11 +105,11 @@ mod tests {
         let sets = SetsWorkload { prefix: String::new(), history: Mutex::default(), there: Mutex::default() };
         let outcome = check::Outcome::Done;
         let add = Add { client: 1, key: sets.set(), element: 7, called_at: 1, answered_at: Some(2), outcome };
-        sets.history.lock().unwrap().push(add);
+        sets.history.lock().push(add);
         assert_eq!(sets.verdict("sets").verdict, Verdict::Undecided);
-        *sets.there.lock().unwrap() = Some(vec![7]);
+        *sets.there.lock() = Some(vec![7]);
         assert_eq!(sets.verdict("sets").verdict, Verdict::Held);
-        *sets.there.lock().unwrap() = Some(Vec::new());
+        *sets.there.lock() = Some(Vec::new());
         assert_eq!(sets.verdict("sets").verdict, Verdict::Violated);
     }
 }

@@ -10,7 +10,8 @@ use check::report::WorkloadResult;
 use check::ttls::{ExpiringKey, Read};
 use client::{Client, PutOutcome};
 use futures::future::BoxFuture;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use types::Condition;
 
@@ -38,7 +39,7 @@ impl Workload for TtlWorkload {
         Box::pin(async move {
             let mut written = 0;
             while worker.next().await {
-                let count = self.keys().len();
+                let count = self.keys.lock().len();
                 if count == 0 || worker.random.percent(10) {
                     written += 1;
                     self.write(&mut worker, written).await;
@@ -54,10 +55,10 @@ impl Workload for TtlWorkload {
     fn read_back<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let Some(load) = self.load.get() else { return Ok(()) };
-            let (names, called_us) = (self.keys().iter().map(name).collect(), load.now_us());
+            let (names, called_us) = (self.keys.lock().iter().map(name).collect(), load.now_us());
             let found = read_all(client, names).await?;
             let during = called_us..load.now_us();
-            for (key, found) in self.keys().iter_mut().zip(found) {
+            for (key, found) in self.keys.lock().iter_mut().zip(found) {
                 key.reads.push(Read { during: during.clone(), found: found.is_some() });
             }
             Ok(())
@@ -65,22 +66,18 @@ impl Workload for TtlWorkload {
     }
 
     fn verdict(&self, name: &str) -> WorkloadResult {
-        let keys = self.keys();
+        let keys = self.keys.lock();
         let wrong = self.load.get().map(|load| load.all_clocks_wrong().clone()).unwrap_or_default();
         let operations = keys.iter().map(|key| 1 + key.reads.len() as u64).sum();
         WorkloadResult::judged(name, operations, &check::ttls::check(&keys, &wrong, TOLERANCE.as_micros() as u64))
     }
 
     fn effects(&self) -> usize {
-        self.keys().len()
+        self.keys.lock().len()
     }
 }
 
 impl TtlWorkload {
-    fn keys(&self) -> MutexGuard<'_, Vec<ExpiringKey>> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A write with an unknown outcome may begin its TTL at any time, so its key is never read.
     async fn write(&self, worker: &mut WorkloadClient, number: u64) {
         let key = format!("{}ttl-{}-{number}", self.prefix, worker.number);
@@ -91,7 +88,7 @@ impl TtlWorkload {
             timed(worker, needs, worker.client.put_with_ttl(key.clone(), "alive", ttl, Condition::None, None)).await;
         if let RequestOutcome::Done(PutOutcome::Done(_)) = put.outcome {
             let (ttl_us, written) = (ttl.as_micros() as u64, put.called_us..put.answered_us);
-            self.keys().push(ExpiringKey {
+            self.keys.lock().push(ExpiringKey {
                 client: worker.number,
                 key: key.into(),
                 ttl_us,
@@ -102,11 +99,13 @@ impl TtlWorkload {
     }
 
     async fn read(&self, worker: &WorkloadClient, which: usize) {
-        let key = name(&self.keys()[which]);
+        let key = name(&self.keys.lock()[which]);
         let needs = Needs { agreed_time: true, ..worker.needs(&[&key]) };
         let read = timed(worker, needs, worker.client.get(key)).await;
         if let RequestOutcome::Done(found) = read.outcome {
-            self.keys()[which].reads.push(Read { during: read.called_us..read.answered_us, found: found.is_some() });
+            self.keys.lock()[which]
+                .reads
+                .push(Read { during: read.called_us..read.answered_us, found: found.is_some() });
         }
     }
 }

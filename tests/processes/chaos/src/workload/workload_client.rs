@@ -6,10 +6,11 @@ use crate::random::Random;
 use crate::waits::{LONG_WAIT, LongWait, Needs, Subject};
 use check::ttls::AllClocksWrong;
 use client::{Client, Connector, Coordination};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use types::PartitionId;
 
@@ -73,11 +74,11 @@ impl SharedLoad {
 
     /// The times in which no server could know the right time.
     pub(crate) fn all_clocks_wrong(&self) -> MutexGuard<'_, Vec<AllClocksWrong>> {
-        self.all_clocks_wrong.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all_clocks_wrong.lock()
     }
 
     pub(crate) fn long_waits(&self) -> MutexGuard<'_, Vec<LongWait>> {
-        self.long_waits.lock().unwrap_or_else(PoisonError::into_inner)
+        self.long_waits.lock()
     }
 
     /// Tells the clients to finish their current operation.
@@ -124,7 +125,7 @@ impl WorkloadClient {
         let called = Duration::from_micros(called_us);
         self.load.meter.record(CompletedRequest { workload: self.workload, called, ended, in_line });
         let began = self.load.began + called;
-        let successes = &mut self.load.successes.lock().unwrap_or_else(PoisonError::into_inner)[self.workload];
+        let successes = &mut self.load.successes.lock()[self.workload];
         if competition != Competition::InLine && began.elapsed() > LONG_WAIT {
             let meanwhile = &successes[successes.partition_point(|time| *time < began)..];
             let overtaken = if competition == Competition::ForKeys { meanwhile.to_vec() } else { Vec::new() };

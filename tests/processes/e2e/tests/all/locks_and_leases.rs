@@ -7,12 +7,13 @@ use e2e::dhtctl_commands::{command, json, run, run_refused};
 use e2e::playground::{await_condition, dhtctl, signal};
 use e2e::storage_node::StorageNode;
 use e2e::{Playground, Role, await_health, is_long_run};
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use types::{Condition, Fence, FencingToken};
 
@@ -66,14 +67,14 @@ impl Holder {
         let telling = told.clone();
         std::thread::spawn(move || {
             for line in BufReader::new(lines).lines().map_while(Result::ok) {
-                telling.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(line);
+                telling.lock().push(line);
             }
         });
         Ok(Holder { name: name.to_owned(), child, told })
     }
 
     fn told(&self) -> Vec<String> {
-        self.told.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+        self.told.lock().clone()
     }
 
     fn signal(&self, name: &str) -> Result<()> {

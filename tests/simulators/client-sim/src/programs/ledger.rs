@@ -1,9 +1,10 @@
 //! What the programs of all processes note for their judges.
 
 use client::Lease;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, Weak};
 use tokio::time::Instant;
 use types::Seq;
 

@@ -4,8 +4,9 @@ use super::hosts::VIEWLEADERS;
 use super::{node, services, session, viewleaders};
 use crate::network::{Host, Network};
 use crate::world::{World, locked};
+use parking_lot::Mutex;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// What the faults may know about the cluster.
 #[derive(Clone, Default)]

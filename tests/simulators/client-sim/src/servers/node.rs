@@ -8,12 +8,13 @@ use bytes::Bytes;
 use client::NodeStreams;
 use daemon::Environment;
 use dispatcher::{Failure, Response};
+use parking_lot::Mutex;
 use replcore::{
     Answer, Effect, Event, Gathering, GrantQuestions, Proposal, Recovered, Replica, RequestDigest, RequestHandle,
     Settings, State, StateDamaged, TransactionProposal, VersionOffset,
 };
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use storaged::watches::{FeedInput, LogReader, WatchFeeds, WatchHost};
 use tokio::sync::{Notify, mpsc, watch};

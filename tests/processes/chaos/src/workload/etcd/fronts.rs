@@ -12,8 +12,9 @@ use crate::workload::timed_request::TimedRequest;
 use crate::workload::workload_client::Competition;
 use client::{Connector, Leaders};
 use etcd_front::{Config, Front, Name, Port};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
@@ -49,7 +50,7 @@ struct Shared {
 
 impl Shared {
     fn states(&self, index: usize) -> MutexGuard<'_, History<FrontState>> {
-        self.states[index].lock().unwrap_or_else(PoisonError::into_inner)
+        self.states[index].lock()
     }
 
     fn note(&self, index: usize, state: FrontState) {

@@ -2,7 +2,7 @@
 
 use check::register::Operation;
 use check::watches::{Watch, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The keys whose writes are recorded begin with this.
 pub(super) const REGISTERS: &str = "register-";
@@ -28,6 +28,6 @@ pub(super) struct Records {
 
 impl History {
     pub(super) fn records(&self) -> MutexGuard<'_, Records> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -2,9 +2,9 @@
 
 use check::Anomaly;
 use check::anomaly::{Excerpt, ExcerptOperation};
+use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 #[derive(Clone, Copy)]
 pub(super) enum Judged {
@@ -41,11 +41,11 @@ impl Findings {
         let sentence = format!("{}: {text}", self.part);
         let operation = ExcerptOperation { client, began_us: during_us.start, ended_us: Some(during_us.end), text };
         let excerpt = Excerpt { title: sentence.clone(), operations: vec![operation] };
-        self.anomalies.lock().unwrap_or_else(PoisonError::into_inner).push(Anomaly { kind: (), sentence, excerpt });
+        self.anomalies.lock().push(Anomaly { kind: (), sentence, excerpt });
     }
 
     pub(super) fn anomalies(&self) -> Vec<Anomaly<()>> {
-        self.anomalies.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.anomalies.lock().clone()
     }
 
     pub(super) fn count_of(&self, what: Judged) -> u64 {

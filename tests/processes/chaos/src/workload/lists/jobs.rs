@@ -11,8 +11,8 @@ use crate::workload::timed_request::ask;
 use crate::workload::workload_client::Competition;
 use bytes::Bytes;
 use client::{Client, Cursor, Error, ListOptions, Listing, Tx};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use types::Seq;
 
 /// A list without a tag needs a moment in which its keys rest. No move begins in the first part of each second.
@@ -58,12 +58,8 @@ impl Jobs {
         }
     }
 
-    fn records(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn learn(&self, job: usize, moves: u64) {
-        let mut records = self.records();
+        let mut records = self.known.lock();
         let known = &mut records.moves.get_or_insert_default()[job];
         *known = moves.max(*known);
     }
@@ -113,7 +109,7 @@ impl Jobs {
             let RequestOutcome::Done(result) = moved.outcome else { continue };
             let judgement = result.and_then(|moves| {
                 self.learn(job, moves);
-                let is_first = self.records().acknowledged.insert((job, moves));
+                let is_first = self.known.lock().acknowledged.insert((job, moves));
                 is_first.then_some(()).ok_or_else(|| format!("two transactions have made move {moves} of job {job}"))
             });
             self.findings.note(Judged::Transaction, worker.number, moved.called_us..moved.answered_us, judgement);
@@ -182,7 +178,7 @@ impl Jobs {
 
     /// No acknowledged move may be lost.
     pub(super) async fn read_back(&self, client: &Client) -> Result<(), Error> {
-        let Some(known) = self.records().moves else { return Ok(()) };
+        let Some(known) = self.known.lock().moves else { return Ok(()) };
         if let Err(why) = self.board.judge(&client.list(self.board.prefix.clone()).await?.items, &known) {
             self.findings.violated(0, 0..0, format!("after the run, {why}"));
         }
@@ -212,7 +208,7 @@ impl Followed for Jobs {
     }
 
     fn known(&self) -> Moves {
-        self.records().moves.unwrap_or_default()
+        self.known.lock().moves.unwrap_or_default()
     }
 
     fn missing(cache: &NextChanges, known: &Moves) -> Option<String> {

@@ -16,11 +16,12 @@ use check::counters::{Action, Operation};
 use check::report::WorkloadResult;
 use client::{Client, Connector};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, RedisConnectionInfo, cmd};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 const COUNTERS: usize = 4;
@@ -81,14 +82,14 @@ impl Workload for RedisWorkload {
                 let value = fields.get(field.as_bytes()).map_or(0, |value| number(value).unwrap_or(i64::MIN));
                 at_end.insert(field.into(), value);
             }
-            *self.at_end.lock().unwrap_or_else(PoisonError::into_inner) = Some(at_end);
+            *self.at_end.lock() = Some(at_end);
             Ok(())
         })
     }
 
     fn verdict(&self, name: &str) -> WorkloadResult {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        let at_end = self.at_end.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
+        let at_end = self.at_end.lock();
         let Some(at_end) = at_end.as_ref() else {
             return never_read_back(name, history.len());
         };
@@ -96,7 +97,7 @@ impl Workload for RedisWorkload {
     }
 
     fn effects(&self) -> usize {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         let is_done = |operation: &&Operation| operation.outcome == check::Outcome::Done;
         history.iter().filter(is_done).filter(|operation| matches!(operation.action, Action::Add(_))).count()
     }
@@ -264,7 +265,7 @@ impl RedisWorkload {
 
     fn record(&self, worker: &WorkloadClient, key: &str, called_at: u64, action: Action, outcome: check::Outcome) {
         let answered_at = (outcome != check::Outcome::Unknown).then(|| worker.load.now_us());
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).push(Operation {
+        self.history.lock().push(Operation {
             client: worker.number,
             key: key.to_owned().into(),
             called_at,

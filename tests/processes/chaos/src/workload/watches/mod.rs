@@ -18,8 +18,8 @@ use check::watches::Write;
 use client::{Client, DeleteOutcome, PutOutcome};
 use futures::future::BoxFuture;
 use records::{KEYS, WatchResults, WatchesWorkload};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use types::Condition;
 use watcher::Watcher;
 
@@ -47,8 +47,8 @@ impl Workload for WatchesWorkload {
     }
 
     fn verdict(&self, name: &str) -> WorkloadResult {
-        let writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let writes = self.writes.lock();
+        let heard = self.heard.lock();
         let changes: usize = heard.pieces.iter().map(|piece| piece.events.len()).sum();
         let anomalies = check::watches::check(&writes, &heard.pieces);
         let mut judged = WorkloadResult::judged(name, (writes.len() + changes) as u64, &anomalies);
@@ -61,7 +61,7 @@ impl Workload for WatchesWorkload {
     }
 
     fn effects(&self) -> usize {
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = self.heard.lock();
         heard.pieces.iter().map(|piece| piece.events.len()).sum()
     }
 }
@@ -129,13 +129,13 @@ impl WatchesWorkload {
 
     fn remember(&self, write: Write) {
         if write.version.is_some() {
-            let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut newest = self.newest.lock();
             let of_key = newest.entry(write.key.clone()).or_insert_with(|| write.clone());
             if of_key.version < write.version {
                 *of_key = write.clone();
             }
         }
-        self.writes.lock().unwrap_or_else(PoisonError::into_inner).push(write);
+        self.writes.lock().push(write);
     }
 
     /// Whether all writes have been answered.
@@ -145,7 +145,7 @@ impl WatchesWorkload {
 
     /// The newest acknowledged write of a key.
     fn newest(&self, key: &Bytes) -> Option<Write> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
+        self.newest.lock().get(key).cloned()
     }
 }
 
@@ -173,6 +173,6 @@ mod tests {
         }
         let newest = |key: &'static str| watches.newest(&key.into()).map(|write| write.version);
         assert_eq!([newest("a"), newest("b"), newest("c")], [Some(Some(5)), Some(Some(9)), None]);
-        assert_eq!(watches.writes.lock().unwrap().len(), 6);
+        assert_eq!(watches.writes.lock().len(), 6);
     }
 }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use check::watches::{Watch, Write};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;
 
 pub(super) const KEYS: usize = 6;

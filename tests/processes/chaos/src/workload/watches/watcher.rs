@@ -7,7 +7,6 @@ use bytes::Bytes;
 use check::watches::{Event, Watch as Piece};
 use client::{Cursor, Error, Watch, WatchEvent, WatchFrom, WatchTarget};
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 use types::{PartitionId, Seq};
 
@@ -87,7 +86,7 @@ impl<'a> Watcher<'a> {
             };
             let ended = match self.worker.client.watch(self.what.clone(), from) {
                 Ok(watch) => {
-                    self.shared.heard.lock().unwrap_or_else(PoisonError::into_inner).resumed += u64::from(resumes);
+                    self.shared.heard.lock().resumed += u64::from(resumes);
                     self.follow(watch).await
                 }
                 Err(error) => WatchEnd::Failed(error),
@@ -193,7 +192,7 @@ impl<'a> Watcher<'a> {
 
     /// Handles a gap in the history of some keys. Changes before the next received one may be missing.
     fn gap(&mut self, of: impl Fn(&Bytes) -> bool) {
-        let mut heard = self.shared.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = self.shared.heard.lock();
         heard.started_over += 1;
         for key in self.keys.iter().filter(|key| of(key)) {
             // The last changes before the gap may be missing, so this record ends here.
@@ -231,7 +230,7 @@ impl<'a> Watcher<'a> {
             }
         }
         let until = self.worker.load.now_us();
-        let mut heard = self.shared.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = self.shared.heard.lock();
         heard.pieces.extend(std::mem::take(&mut self.open).into_values().map(|piece| Piece { until, ..piece }));
     }
 }
