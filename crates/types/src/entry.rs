@@ -81,7 +81,7 @@ pub struct Remembered {
     pub outcome: WriteOutcome,
 }
 
-/// The contents of a log entry. The default is the empty entry that begins each term.
+/// The contents of a log entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Batch {
     /// The changes to apply, at most one per record.
