@@ -18,6 +18,7 @@ mod random_commands;
 mod rearranging;
 mod rebalance_progress;
 mod refounding;
+mod snapshots;
 mod support;
 mod tasks;
 mod verdict;
