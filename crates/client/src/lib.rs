@@ -49,7 +49,7 @@ pub use admin::order::Order;
 pub use admin::reporter::Reporter;
 pub use admin::restoration::Lineage;
 pub use admin::security::SecurityStep;
-pub use admin::status::{ClusterStatus, MemberStatus, NodeStatus, StatusDetails, TrafficSecond, Verdict, VerifiedAt};
+pub use admin::status::{ClusterStatus, MemberStatus, NodeStatus, TrafficSecond, Verdict};
 pub use admin::top_partitions::{PartitionSurvey, TopPartition, TopPartitions};
 pub use admin::verification::{CompactReply, Repair, Verification, VerifyProgress};
 pub use coordination::{

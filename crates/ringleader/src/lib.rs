@@ -122,8 +122,8 @@ pub mod admin {
     #[doc(inline)]
     pub use client::{
         ClusterStatus, CompactReply, Configure, Denial, Examination, Examined, GroupSize, MayFail, MemberStatus, Move,
-        Moves, NodeMoves, NodeStatus, Operation, Order, Outlook, Repair, Reporter, SecurityStep, Spread, StatusDetails,
-        Stranded, TrafficSecond, Verdict, Verification, VerifiedAt, VerifyProgress,
+        Moves, NodeMoves, NodeStatus, Operation, Order, Outlook, Repair, Reporter, SecurityStep, Spread, Stranded,
+        TrafficSecond, Verdict, Verification, VerifyProgress,
     };
 }
 

@@ -227,8 +227,8 @@ impl Viewleaders for Connected {
     }
 
     async fn tasks(&self) -> Result<Vec<Task>, Error> {
-        let (_, details) = self.ask(|| self.client.leaders().status_in_detail()).await?;
-        Ok(details.tasks)
+        let status = self.ask(|| self.client.leaders().status()).await?;
+        Ok(status.tasks)
     }
 
     async fn report(&self, task: Task) -> Result<(), Error> {
@@ -240,13 +240,13 @@ impl Viewleaders for Connected {
     }
 
     async fn settings(&self) -> Result<Settings, Error> {
-        let (moves, outlook) = self.ask(|| self.client.leaders().outlook(None)).await?;
+        let moves = self.ask(|| self.client.leaders().moves(None)).await?;
         Ok(Settings {
             replication: moves.replication,
             replace_after_ms: moves.replace_after_ms,
             fill_bytes_per_second: moves.fill_bytes_per_second,
             moves_per_node: moves.moves_per_node,
-            group_size: if let GroupSize::Nodes(nodes) = outlook.group_size { Some(nodes) } else { None },
+            group_size: if let GroupSize::Nodes(nodes) = moves.outlook.group_size { Some(nodes) } else { None },
         })
     }
 
@@ -255,7 +255,7 @@ impl Viewleaders for Connected {
     }
 
     async fn set_group_size(&self, nodes: u32) -> Result<(), Error> {
-        self.order(self.client.leaders().carry_out(&Order::set_group_size(GroupSize::Nodes(nodes)))).await
+        self.order(self.client.leaders().operate(Order::set_group_size(GroupSize::Nodes(nodes)))).await
     }
 
     async fn users(&self) -> Result<Users, Error> {

@@ -1,5 +1,6 @@
 //! The state of a rebalancing, as operators see it: what moves between storage nodes, what will, and what is blocked.
 
+use crate::placement::Outlook;
 use crate::{Epoch, NodeId, PartitionId};
 
 /// All moves of replicas, and the settings that govern them.
@@ -33,6 +34,8 @@ pub struct Moves {
     pub complete: bool,
     /// Partitions that have lost their majority.
     pub stranded: Vec<Stranded>,
+    /// What the moves lead to.
+    pub outlook: Outlook,
 }
 
 /// One replica that moves, is added, or is removed.

@@ -79,11 +79,12 @@ pub fn moves(state: &ClusterState, heartbeats: &Heartbeats, forecast: &Forecast)
         nodes,
         stranded,
         handovers: 0,
+        outlook: outlook(state, forecast),
     }
 }
 
 /// Where the moves lead, and what they leave undone.
-pub fn outlook(state: &ClusterState, forecast: &Forecast) -> Outlook {
+fn outlook(state: &ClusterState, forecast: &Forecast) -> Outlook {
     let mut outlook = Outlook::default();
     outlook.group_size = state.group_size();
     (outlook.zones_suffice, outlook.hosts_suffice) = (forecast.zones_suffice, forecast.hosts_suffice);

@@ -15,7 +15,6 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use types::health::Trouble;
-use types::placement::Outlook;
 use types::rebalance::Moves;
 use types::{BootNonce, NodeId, StartedBy};
 use viewcore::leader::NewStart;
@@ -84,13 +83,13 @@ pub(crate) struct LeaderMemory {
 impl LeaderMemory {
     /// Plans the remaining moves. In a large cluster that takes a second, so it runs on a blocking thread: Raft and the
     /// heartbeats must not wait for it.
-    pub(crate) async fn outlook(&self, state: ClusterState) -> (Moves, Outlook) {
+    pub(crate) async fn moves(&self, state: ClusterState) -> Moves {
         if state.view().is_none_or(|view| view.partition_count.get() <= INLINE_PLAN_PARTITIONS_MAX) {
-            return self.leader.outlook(self.now_ms, &state);
+            return self.leader.moves(self.now_ms, &state);
         }
         let (leader, now_ms) = (self.leader.clone(), self.now_ms);
         // The task fails only when the program ends.
-        tokio::task::spawn_blocking(move || leader.outlook(now_ms, &state)).await.unwrap_or_default()
+        tokio::task::spawn_blocking(move || leader.moves(now_ms, &state)).await.unwrap_or_default()
     }
 }
 

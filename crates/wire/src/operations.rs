@@ -130,7 +130,7 @@ impl From<Moves> for v1::MovesReply {
             stranded: moves.stranded.into_iter().map(Into::into).collect(),
             replication: moves.replication,
             handovers: moves.handovers,
-            outlook: None,
+            outlook: Some(moves.outlook.into()),
         }
     }
 }
@@ -155,6 +155,7 @@ impl TryFrom<v1::MovesReply> for Moves {
             handovers: reply.handovers,
             complete: reply.complete,
             stranded: reply.stranded.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
+            outlook: reply.outlook.unwrap_or_default().into(),
         })
     }
 }

@@ -1,8 +1,7 @@
 //! [`Order`]: anything that an operator can tell the viewleaders about the storage nodes.
 
-use crate::error::Error;
 use types::placement::GroupSize;
-use types::{Duty, ErrorCode, NodeId, Operation};
+use types::{Duty, NodeId, Operation};
 use wire::convert::nodes_to_wire;
 use wire::v1;
 use wire::v1::operate_request::Operation as Wire;
@@ -25,7 +24,7 @@ impl Order {
         Order::new(Wire::SetGroupSize(size.to_string()))
     }
 
-    fn new(operation: Wire) -> Order {
+    pub(super) fn new(operation: Wire) -> Order {
         Order(v1::OperateRequest { operation: Some(operation), ticket: 0 })
     }
 }
@@ -33,17 +32,5 @@ impl Order {
 impl From<&Operation> for Order {
     fn from(operation: &Operation) -> Order {
         Order(operation.into())
-    }
-}
-
-/// To a viewleader that doesn't know an order, the request seems to have none.
-pub(super) fn name_earlier_version(error: Error) -> Error {
-    match error {
-        Error::NotDone { code, message } if wire::error_texts::is_unknown_operation(code, &message) => {
-            let message =
-                "a viewleader of an earlier version doesn't know this order; finish the upgrade first".to_owned();
-            Error::NotDone { code: ErrorCode::Refused, message }
-        }
-        error => error,
     }
 }

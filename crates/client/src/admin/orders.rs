@@ -3,14 +3,14 @@
 //! An order that arrives late could undo a newer one. So each attempt is sent to one viewleader only, with a ticket from
 //! the leader. The leader refuses a ticket once it has accepted a newer one.
 
-use crate::admin::order::{Order, name_earlier_version};
+use crate::admin::order::Order;
 use crate::error::Error;
 use crate::transport::hedged_call::{CallFailure, in_time};
 use crate::transport::leaders::{Leaders, check_error, check_refusal};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::Channel;
-use types::{Epoch, ErrorCode, Operation};
+use types::{Epoch, ErrorCode};
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 
@@ -20,22 +20,19 @@ const FAILURES_MAX: usize = 3;
 const OVERTAKEN_MAX: Duration = Duration::from_secs(10);
 
 impl Leaders {
-    /// Executes an operator's command. Repeating it is harmless. Returns the epoch of the view in which it is done.
+    /// Executes an [`Order`] or an [`Operation`](types::Operation). Repeating it is harmless. Returns the epoch of the view in which it is done.
     ///
     /// # Errors
     /// [`Error::NotDone`] if the viewleaders refuse, with the reason. [`Error::CoordinationUnknown`] if they refuse after
     /// an attempt that may have taken effect. Otherwise as [`Leaders::view`], and the command may still be executed, but
     /// not after a later one.
-    pub async fn operate(&self, operation: &Operation) -> Result<Epoch, Error> {
-        self.order(&operation.into()).await
-    }
-
-    /// As [`Leaders::operate`], for any order.
-    ///
-    /// # Errors
-    /// As [`Leaders::operate`].
-    pub async fn carry_out(&self, order: &Order) -> Result<Epoch, Error> {
-        self.order(&order.0).await.map_err(name_earlier_version)
+    pub async fn operate(&self, order: impl Into<Order>) -> Result<Epoch, Error> {
+        let Order(request) = order.into();
+        let mut may_be_done = false;
+        match self.repeat_order(&request, &mut may_be_done).await {
+            Err(Error::NotDone { message, .. }) if may_be_done => Err(refused_after_lost_answer(&message)),
+            outcome => outcome,
+        }
     }
 
     /// Removes a viewleader from the group. Repeating it is harmless.
@@ -49,14 +46,6 @@ impl Leaders {
             check_refusal(reply.into_inner().error)
         });
         outcome.await?
-    }
-
-    pub(crate) async fn order(&self, order: &v1::OperateRequest) -> Result<Epoch, Error> {
-        let mut may_be_done = false;
-        match self.repeat_order(order, &mut may_be_done).await {
-            Err(Error::NotDone { message, .. }) if may_be_done => Err(refused_after_lost_answer(&message)),
-            outcome => outcome,
-        }
     }
 
     async fn repeat_order(&self, order: &v1::OperateRequest, may_be_done: &mut bool) -> Result<Epoch, Error> {

@@ -1,15 +1,14 @@
 //! Operators' questions to the viewleaders. They change nothing.
 
-use crate::admin::order::{Order, name_earlier_version};
-use crate::admin::status::{ClusterStatus, StatusDetails, VerifiedAt};
+use crate::admin::order::Order;
+use crate::admin::status::ClusterStatus;
 use crate::error::Error;
 use crate::keys::client::Client;
 use crate::transport::hedged_call::CallFailure;
 use crate::transport::leaders::{Leaders, check_error, check_refusal};
+use types::View;
 use types::access::Users;
-use types::placement::Outlook;
 use types::rebalance::Moves;
-use types::{Operation, View};
 use wire::convert::apply_view_update;
 use wire::old_servers::TOO_OLD;
 use wire::v1;
@@ -34,22 +33,6 @@ impl Leaders {
     /// # Errors
     /// As [`Leaders::view`].
     pub async fn status(&self) -> Result<ClusterStatus, Error> {
-        Ok(self.status_with_verifications().await?.0)
-    }
-
-    /// As [`Leaders::status`], and when the storage nodes have last verified their data.
-    ///
-    /// # Errors
-    /// As [`Leaders::view`].
-    pub async fn status_with_verifications(&self) -> Result<(ClusterStatus, VerifiedAt), Error> {
-        self.status_in_detail().await.map(|(status, details)| (status, details.verified_at))
-    }
-
-    /// As [`Leaders::status`], with what `dhtctl status` shows besides.
-    ///
-    /// # Errors
-    /// As [`Leaders::view`].
-    pub async fn status_in_detail(&self) -> Result<(ClusterStatus, StatusDetails), Error> {
         self.ask_for_status(|reply| reply.error.clone()).await
     }
 
@@ -59,21 +42,16 @@ impl Leaders {
     /// As [`Leaders::view`].
     pub async fn status_without_majority(&self) -> Result<ClusterStatus, Error> {
         // A storage node knows no members, and nothing else either.
-        Ok(self.ask_for_status(|reply| reply.error.clone().filter(|_| reply.members.is_empty())).await?.0)
+        self.ask_for_status(|reply| reply.error.clone().filter(|_| reply.members.is_empty())).await
     }
 
     /// `failure` tells which answers don't count.
-    async fn ask_for_status(
-        &self,
-        failure: fn(&v1::StatusReply) -> Option<v1::Error>,
-    ) -> Result<(ClusterStatus, StatusDetails), Error> {
+    async fn ask_for_status(&self, failure: fn(&v1::StatusReply) -> Option<v1::Error>) -> Result<ClusterStatus, Error> {
         self.ask_viewleaders(|mut client| async move {
             let request = self.request(v1::StatusRequest {});
             let reply = client.status(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
             check_error(failure(&reply))?;
-            let details = StatusDetails::of(&reply);
-            let status = ClusterStatus::try_from(reply).map_err(|error| CallFailure::Failed(error.to_string()))?;
-            Ok((status, details))
+            ClusterStatus::try_from(reply).map_err(|error| CallFailure::Failed(error.to_string()))
         })
         .await
     }
@@ -94,30 +72,21 @@ impl Leaders {
         .await
     }
 
-    /// The replicas that are moving or about to move, and what blocks them. With an operation, the moves that it would
-    /// cause.
+    /// The replicas that are moving or about to move, what blocks them, and what they lead to. With an order, the moves that it
+    /// would cause.
     ///
     /// # Errors
-    /// [`Error::NotDone`] if the operation would be refused, with the reason; otherwise as [`Leaders::view`].
-    pub async fn moves(&self, if_done: Option<&Operation>) -> Result<Moves, Error> {
-        Ok(self.outlook(if_done.map(Order::from).as_ref()).await?.0)
-    }
-
-    /// As [`Leaders::moves`], for any order, and with what the moves lead to.
-    ///
-    /// # Errors
-    /// As [`Leaders::moves`].
-    pub async fn outlook(&self, if_done: Option<&Order>) -> Result<(Moves, Outlook), Error> {
+    /// [`Error::NotDone`] if the order would be refused, with the reason; otherwise as [`Leaders::view`].
+    pub async fn moves(&self, if_done: Option<&Order>) -> Result<Moves, Error> {
         let outcome = self.ask_viewleaders(|mut client| async move {
             let request = self.request(v1::MovesRequest { if_done: if_done.map(|order| order.0.clone()) });
             let reply = client.moves(request).await.map_err(|status| CallFailure::from(&status))?;
             let mut reply = reply.into_inner();
             if let Err(refused) = check_refusal(reply.error.take())? {
-                return Ok(Err(name_earlier_version(refused)));
+                return Ok(Err(refused));
             }
-            let outlook = reply.outlook.take().unwrap_or_default().into();
             let moves = Moves::try_from(reply).map_err(|error| CallFailure::Failed(error.to_string()))?;
-            Ok(Ok((moves, outlook)))
+            Ok(Ok(moves))
         });
         outcome.await?
     }

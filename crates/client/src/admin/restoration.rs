@@ -1,5 +1,6 @@
 //! What backups and restores need from the viewleaders. All of it needs the permission `operate`.
 
+use crate::admin::order::Order;
 use crate::error::Error;
 use crate::transport::hedged_call::CallFailure;
 use crate::transport::leaders::{Leaders, check_error};
@@ -79,7 +80,7 @@ impl Leaders {
     /// # Errors
     /// As [`Leaders::operate`].
     pub async fn restore_users(&self, users: &Users) -> Result<Epoch, Error> {
-        self.order(&v1::OperateRequest { operation: Some(Operation::AddUsers(users.into())), ticket: 0 }).await
+        self.operate(Order::new(Operation::AddUsers(users.into()))).await
     }
 
     /// Makes all versions, positions of watches and new lease IDs greater than `number`. This also changes the versions of
@@ -88,6 +89,6 @@ impl Leaders {
     /// # Errors
     /// As [`Leaders::operate`].
     pub async fn begin_numbers_after(&self, number: u64) -> Result<Epoch, Error> {
-        self.order(&v1::OperateRequest { operation: Some(Operation::NumbersAfter(number)), ticket: 0 }).await
+        self.operate(Order::new(Operation::NumbersAfter(number))).await
     }
 }

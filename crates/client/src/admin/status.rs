@@ -7,8 +7,8 @@ use types::placement::MayFail;
 use types::{ClusterId, Epoch, NodeId, NodeInfo, PartitionId, ProtocolLevel, Term};
 use wire::v1;
 
-/// The state of a cluster.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// The state of a cluster. Without a leading viewleader, the fields from `notices` on are empty.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClusterStatus {
     /// Chosen at random when the cluster was created.
     pub cluster: ClusterId,
@@ -40,6 +40,26 @@ pub struct ClusterStatus {
     pub verdict: Verdict,
     /// The last minute, the oldest second first.
     pub traffic: Vec<TrafficSecond>,
+    /// What is worth knowing although everything may be all right, one line each.
+    pub notices: Vec<String>,
+    /// The programs without a disk that are running, such as etcd fronts.
+    pub programs: Vec<Program>,
+    /// The tasks that are not done, whether a program works on them or not.
+    pub tasks: Vec<Task>,
+    /// Some storage nodes or primaries have not reported to this leader yet.
+    pub awaits_reports: bool,
+    /// The addresses of the etcd fronts that have died within the last hour, and are not replaced.
+    pub dead_fronts: Vec<String>,
+    /// What may fail now.
+    pub may_fail: Option<MayFail>,
+    /// Whether any one host may fail now, with its storage nodes and its viewleaders.
+    pub host_may_fail: bool,
+    /// The round trips between storage nodes that share a partition, without queues. Of many, only the shortest and the longest.
+    pub round_trips: BTreeMap<(NodeId, NodeId), Duration>,
+    /// What all servers understand.
+    pub protocol_level: Option<ProtocolLevel>,
+    /// The servers that keep the protocol level from rising, each with the reason.
+    pub protocol_level_held_by: Vec<String>,
 }
 
 /// What all storage nodes did within a second.
@@ -89,6 +109,8 @@ pub struct MemberStatus {
     pub last_applied: u64,
     /// `HOST:PORT` of its web console; empty if unknown.
     pub http_address: String,
+    /// As set by its `--zone`; may be empty.
+    pub zone: String,
 }
 
 /// The state of a storage node.
@@ -110,75 +132,13 @@ pub struct NodeStatus {
     pub epoch: Epoch,
     /// Requests of clients that it has answered within a second.
     pub requests: u64,
-}
-
-/// When each storage node last finished verifying its data, in milliseconds since 1970. A node is missing if it never has, or
-/// if the leader has not heard from it.
-pub type VerifiedAt = BTreeMap<NodeId, u64>;
-
-/// What the leading viewleader reports besides a [`ClusterStatus`].
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
-pub struct StatusDetails {
-    /// When the storage nodes have last verified their data.
-    pub verified_at: VerifiedAt,
-    /// The storage nodes that run but can't be relied on, and why.
-    pub sick: BTreeMap<NodeId, String>,
-    /// What is worth knowing although everything may be all right, one line each.
-    pub notices: Vec<String>,
-    /// The programs without a disk that are running, such as etcd fronts.
-    pub programs: Vec<Program>,
-    /// The tasks that are not done, whether a program works on them or not.
-    pub tasks: Vec<Task>,
-    /// Some storage nodes or primaries have not reported to this leader yet.
-    pub awaits_reports: bool,
-    /// The addresses of the etcd fronts that have died within the last hour, and are not replaced.
-    pub dead_fronts: Vec<String>,
-    /// What may fail now.
-    pub may_fail: Option<MayFail>,
-    /// Whether any one host may fail now, with its storage nodes and its viewleaders.
-    pub host_may_fail: bool,
-    /// The zones of the viewleaders that have one, by their IDs.
-    pub member_zones: BTreeMap<u64, String>,
-    /// The group of each storage node, counted from 1. Empty unless there are several groups.
-    pub groups: BTreeMap<NodeId, u32>,
-    /// The round trips between storage nodes that share a partition, without queues. Of many, only the shortest and the longest.
-    pub round_trips: BTreeMap<(NodeId, NodeId), Duration>,
-    /// What all servers understand.
-    pub protocol_level: Option<ProtocolLevel>,
-    /// The servers that keep the protocol level from rising, each with the reason.
-    pub protocol_level_held_by: Vec<String>,
-}
-
-impl StatusDetails {
-    pub(crate) fn of(reply: &v1::StatusReply) -> StatusDetails {
-        let nodes = || reply.nodes.iter().filter_map(|status| Some((NodeId(status.node.as_ref()?.id), status)));
-        StatusDetails {
-            verified_at: nodes().map(|(id, node)| (id, node.verified_at_ms)).filter(|(_, at_ms)| *at_ms != 0).collect(),
-            sick: nodes().map(|(id, node)| (id, node.sickness.clone())).filter(|(_, why)| !why.is_empty()).collect(),
-            notices: reply.notices.clone(),
-            protocol_level: Some(ProtocolLevel(reply.protocol_level)),
-            protocol_level_held_by: reply.protocol_level_held_by.clone(),
-            round_trips: reply
-                .round_trips
-                .iter()
-                .map(|it| ((NodeId(it.from), NodeId(it.to)), Duration::from_micros(it.us.into())))
-                .collect(),
-            programs: reply.programs.iter().cloned().map(Into::into).collect(),
-            tasks: reply.tasks.iter().cloned().map(Into::into).collect(),
-            awaits_reports: reply.awaits_reports,
-            dead_fronts: reply.dead_fronts.clone(),
-            may_fail: MayFail::ALL.into_iter().find(|may_fail| may_fail.name() == reply.may_fail),
-            host_may_fail: reply.host_may_fail,
-            member_zones: reply
-                .members
-                .iter()
-                .filter(|it| !it.zone.is_empty())
-                .map(|it| (it.id, it.zone.clone()))
-                .collect(),
-            groups: nodes().map(|(id, node)| (id, node.group)).filter(|(_, group)| *group != 0).collect(),
-        }
-    }
+    /// Why it can't be relied on although it runs.
+    pub sickness: Option<String>,
+    /// Its group, counted from 1; `None` unless there are several groups.
+    pub group: Option<u32>,
+    /// When it last finished verifying its data, in milliseconds since 1970; `None` if it never has, or if the leader has not
+    /// heard from it.
+    pub verified_at_ms: Option<u64>,
 }
 
 impl TryFrom<v1::StatusReply> for ClusterStatus {
@@ -186,7 +146,7 @@ impl TryFrom<v1::StatusReply> for ClusterStatus {
 
     fn try_from(reply: v1::StatusReply) -> Result<Self, wire::Malformed> {
         let partitions = |list: Vec<u32>| list.into_iter().map(PartitionId).collect();
-        Ok(ClusterStatus {
+        let known_to_all_members = ClusterStatus {
             cluster: wire::convert::cluster_from_wire(&reply.cluster)?,
             epoch: Epoch(reply.epoch),
             members: reply.members.into_iter().map(Into::into).collect(),
@@ -202,6 +162,26 @@ impl TryFrom<v1::StatusReply> for ClusterStatus {
             alarms: reply.alarms,
             verdict: reply.verdict.unwrap_or_default().into(),
             traffic: reply.traffic.into_iter().map(Into::into).collect(),
+            ..ClusterStatus::default()
+        };
+        let is_from_leader = reply.error.is_none();
+        if !is_from_leader {
+            return Ok(known_to_all_members);
+        }
+        let round_trip =
+            |line: v1::RoundTrip| ((NodeId(line.from), NodeId(line.to)), Duration::from_micros(line.us.into()));
+        Ok(ClusterStatus {
+            notices: reply.notices,
+            programs: reply.programs.into_iter().map(Into::into).collect(),
+            tasks: reply.tasks.into_iter().map(Into::into).collect(),
+            awaits_reports: reply.awaits_reports,
+            dead_fronts: reply.dead_fronts,
+            may_fail: MayFail::ALL.into_iter().find(|may_fail| may_fail.name() == reply.may_fail),
+            host_may_fail: reply.host_may_fail,
+            round_trips: reply.round_trips.into_iter().map(round_trip).collect(),
+            protocol_level: Some(ProtocolLevel(reply.protocol_level)),
+            protocol_level_held_by: reply.protocol_level_held_by,
+            ..known_to_all_members
         })
     }
 }
@@ -216,6 +196,7 @@ impl From<v1::Member> for MemberStatus {
             raft_term: Term(member.raft_term),
             last_applied: member.last_applied,
             http_address: member.http_address,
+            zone: member.zone,
         }
     }
 }
@@ -247,6 +228,9 @@ impl TryFrom<v1::NodeStatus> for NodeStatus {
             bytes: node.bytes,
             epoch: Epoch(node.epoch),
             requests: node.requests,
+            sickness: Some(node.sickness).filter(|why| !why.is_empty()),
+            group: Some(node.group).filter(|group| *group != 0),
+            verified_at_ms: Some(node.verified_at_ms).filter(|at_ms| *at_ms != 0),
         })
     }
 }

@@ -68,7 +68,7 @@ impl Leaders {
     ///
     /// # Errors
     /// As [`Leaders::new`].
-    #[expect(clippy::needless_pass_by_value, reason = "the signature is released")]
+    #[expect(clippy::needless_pass_by_value, reason = "the manual shows this signature")]
     pub fn through(connector: Connector, addresses: &[String]) -> Result<Leaders, Error> {
         let servers =
             ServerList::new(addresses, &connector).map_err(|why| Error::Usage(format!("--leaders: {why}")))?;

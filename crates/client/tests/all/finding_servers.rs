@@ -1,7 +1,7 @@
 //! How a client finds a cluster, while viewleaders are down, hang, or belong to another cluster.
 
 use crate::fake_servers::*;
-use client::{Client, Error, Leaders, Operation, Options};
+use client::{Client, Error, Leaders, Operation, Options, Order};
 use std::time::Duration;
 use tokio::sync::watch;
 use types::{ClusterId, Condition, Epoch, ErrorCode};
@@ -63,7 +63,7 @@ async fn a_refused_operation_is_reported_with_its_reason() {
     let leaders = Leaders::new(&[unused_address(), leader.address.clone()]).unwrap();
     let refusal = Error::NotDone { code: ErrorCode::Refused, message: "too few nodes".to_owned() };
     assert_eq!(leaders.operate(&Operation::PauseMoves).await, Err(refusal.clone()));
-    assert_eq!(leaders.moves(Some(&Operation::PauseMoves)).await, Err(refusal));
+    assert_eq!(leaders.moves(Some(&Order::from(&Operation::PauseMoves))).await, Err(refusal));
     assert_eq!(leaders.moves(None).await.unwrap().epoch.0, 7);
 }
 

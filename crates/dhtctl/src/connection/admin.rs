@@ -3,7 +3,7 @@
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::parsers::NodeName;
-use client::{ClusterStatus, Leaders, Moves, Operation, Order, Outlook, Sender};
+use client::{ClusterStatus, Leaders, Moves, Order, Sender};
 use daemon::{Exit, Failure};
 use std::time::{Duration, Instant};
 use types::access::Users;
@@ -42,16 +42,8 @@ impl Admin {
         }
     }
 
-    pub(crate) async fn operate(&self, operation: &Operation) -> Result<Epoch, Failure> {
-        self.order_in_time(self.leaders.operate(operation)).await
-    }
-
-    pub(crate) async fn carry_out(&self, order: &Order) -> Result<Epoch, Failure> {
-        self.order_in_time(self.leaders.carry_out(order)).await
-    }
-
-    async fn order_in_time(&self, order: impl Future<Output = Result<Epoch, client::Error>>) -> Result<Epoch, Failure> {
-        match tokio::time::timeout(self.timeout, order).await {
+    pub(crate) async fn operate(&self, order: impl Into<Order>) -> Result<Epoch, Failure> {
+        match tokio::time::timeout(self.timeout, self.leaders.operate(order)).await {
             Ok(answer) => answer.map_err(to_failure),
             Err(_) => Err(Failure::new(
                 Exit::Unknown,
@@ -66,10 +58,6 @@ impl Admin {
 
     pub(crate) async fn status(&self) -> Result<ClusterStatus, Failure> {
         self.in_time(self.leaders.status()).await
-    }
-
-    pub(crate) async fn status_in_detail(&self) -> Result<(ClusterStatus, client::StatusDetails), Failure> {
-        self.in_time(self.leaders.status_in_detail()).await
     }
 
     /// As [`Admin::status`], from a single viewleader if they have no majority.
@@ -112,14 +100,14 @@ impl Admin {
         self.in_time(self.leaders.moves(None)).await
     }
 
-    /// The same, and what they lead to. With an order, as if it were carried out.
-    pub(crate) async fn outlook(&self, if_done: Option<&Order>) -> Result<(Moves, Outlook), Failure> {
-        self.in_time(self.leaders.outlook(if_done)).await
+    /// The moves that would follow if the order were carried out.
+    pub(crate) async fn moves_after(&self, order: &Order) -> Result<Moves, Failure> {
+        self.in_time(self.leaders.moves(Some(order))).await
     }
 
-    /// As [`Admin::outlook`], for commands that must not fail because of an election.
-    pub(crate) async fn outlook_with_retries(&self) -> Result<(Moves, Outlook), Failure> {
-        self.with_retries(async || self.outlook(None).await).await
+    /// As [`Admin::moves`], for commands that must not fail because of an election.
+    pub(crate) async fn moves_with_retries(&self) -> Result<Moves, Failure> {
+        self.with_retries(async || self.moves().await).await
     }
 
     /// Repeats a request for up to `--timeout` while the viewleaders are unavailable, as during an election.

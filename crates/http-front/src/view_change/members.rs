@@ -153,23 +153,19 @@ mod tests {
             bytes: 0,
             epoch: Epoch(9),
             requests: 0,
+            sickness: None,
+            group: None,
+            verified_at_ms: None,
         };
         ClusterStatus {
             cluster: ClusterId(1),
             epoch: Epoch(9),
-            members: Vec::new(),
             nodes: (1..).zip(nodes).map(node).collect(),
             partition_count: 4,
             replication,
             expected_nodes: 3,
             has_map: true,
-            without_quorum: Vec::new(),
-            not_serving: Vec::new(),
-            under_replicated: Vec::new(),
-            catching_up: Vec::new(),
-            verdict: client::Verdict::default(),
-            traffic: Vec::new(),
-            alarms: Vec::new(),
+            ..ClusterStatus::default()
         }
     }
 

@@ -6,7 +6,6 @@ use crate::plan::layout::Concession;
 use crate::plan::{self, Forecast, PlannedMove};
 use crate::{concessions, rebalance_progress};
 use std::collections::BTreeMap;
-use types::placement::Outlook;
 use types::rebalance::Moves;
 use types::{Duty, NodeId, PartitionId};
 
@@ -48,13 +47,8 @@ impl Leader {
         Some(concessions::trouble(after, held).what)
     }
 
-    /// What moves, what will, and what is blocked, for operators.
+    /// What moves, what will, what is blocked, and where it leads. `state` may be a copy in which an order was tried out.
     pub fn moves(&self, now_ms: u64, state: &ClusterState) -> Moves {
-        self.outlook(now_ms, state).0
-    }
-
-    /// Like [`Leader::moves`], and also the placement that the moves lead to. `state` may be a copy in which an order was tried out.
-    pub fn outlook(&self, now_ms: u64, state: &ClusterState) -> (Moves, Outlook) {
         let forecast = self.forecast(now_ms, state);
         let mut moves = rebalance_progress::moves(state, &self.heartbeats, &forecast);
         let stuck: BTreeMap<PartitionId, &str> = self.waits.stuck_moves(now_ms).collect();
@@ -64,13 +58,12 @@ impl Leader {
         let avoid = self.avoided_in_rebalancing(now_ms);
         let balance = plan::balance_primaries(state, &self.heartbeats, &avoid, &self.far(), usize::MAX);
         let handovers = balance.map_or(0, |change| change.placements.len() as u32);
-        let moves = Moves {
+        Moves {
             handovers,
             tolerates_now: self.tolerates(now_ms, state),
             complete: moves.complete && handovers == 0,
             replace_after_ms: self.replace_after_ms(state),
             ..moves
-        };
-        (moves, rebalance_progress::outlook(state, &forecast))
+        }
     }
 }

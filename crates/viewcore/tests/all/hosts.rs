@@ -95,7 +95,7 @@ fn replicas_move_apart_when_the_level_has_risen() {
     assert!(verdict(&before).level == Level::Fine && !host_may_fail(&before) && has_notice(&before, "protocol level"));
 
     upgrade(&mut state);
-    let (_, outlook) = leader(&state, ROOMY).outlook(250, &state);
+    let outlook = leader(&state, ROOMY).moves(250, &state).outlook;
     assert!(outlook.now.exposed_partitions > 0 && outlook.then.exposed_partitions == 0, "{outlook:?}");
     assert_eq!(verdict(&facts(&state, ROOMY, "abc")).sentence, "No host may fail yet.");
 
@@ -146,7 +146,7 @@ fn a_host_that_is_down_or_drained_is_missed() {
     assert!(!host_may_fail(&facts) && verdict(&facts).sentence.starts_with("Host c is down"), "{:?}", verdict(&facts));
     for (node, suffice) in [(5, true), (6, false)] {
         drained.apply(&Command::Operate(Operation::SetDuty { node: NodeId(node), duty: Duty::Draining })).unwrap();
-        let (_, outlook) = leader(&drained, ROOMY).outlook(250, &drained);
+        let outlook = leader(&drained, ROOMY).moves(250, &drained).outlook;
         assert_eq!((outlook.hosts_suffice, outlook.zones_suffice), (suffice, false));
     }
 }

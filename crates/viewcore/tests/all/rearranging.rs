@@ -102,7 +102,8 @@ fn a_node_without_a_zone_may_be_in_any() {
         (&["a", "", "b", ""], MayFail::Node, false, Some("n2 and n4 have no zone")),
     ] {
         let state = with_zones(zones);
-        let (safety, (_, outlook), notices) = (facts(&state).zones, leader(&state).outlook(0, &state), notices(&state));
+        let (safety, outlook, notices) =
+            (facts(&state).zones, leader(&state).moves(0, &state).outlook, notices(&state));
         assert_eq!((safety.may_fail, safety.suffice, outlook.zones_suffice), (may_fail, suffice, suffice), "{zones:?}");
         assert_eq!(notices.first().and_then(|line| line.split(',').next()), named);
         assert!(notices.iter().all(|line| outlook.concessions.contains(line)), "{outlook:?}");
@@ -179,7 +180,8 @@ fn only_new_clusters_have_groups_and_leaders_pass_them_on() {
     assert_eq!((old.group_size(), leader(&old).moves(0, &old).planned.len()), (GroupSize::Unlimited, 0));
     old.apply(&Command::SetGroupSize(GroupSize::Nodes(3))).unwrap_err();
     old.apply(&Command::SetGroupSize(GroupSize::Auto)).unwrap();
-    let (moves, outlook) = leader(&old).outlook(0, &old);
+    let moves = leader(&old).moves(0, &old);
+    let outlook = &moves.outlook;
     assert!(!moves.planned.is_empty() && outlook.then.peers_max == 4 && outlook.now.peers_max > 4, "{outlook:?}");
 
     let new = in_zones(ClusterId::drawn(7), 18);

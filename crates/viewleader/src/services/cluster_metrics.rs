@@ -51,7 +51,7 @@ impl LeadersService {
         gauge!("viewleader_nodes", "state" => "alive").set(count(true) as f64);
         gauge!("viewleader_nodes", "state" => "dead").set(count(false) as f64);
         let moves = match &memory {
-            Some(memory) => memory.outlook(state.as_ref().clone()).await.0,
+            Some(memory) => memory.moves(state.as_ref().clone()).await,
             None => Default::default(),
         };
         let (underway, planned) = (moves.underway.len(), moves.planned.len());

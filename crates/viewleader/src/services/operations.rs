@@ -163,8 +163,7 @@ impl LeadersService {
             Some(if_done) => self.try_out(&Order::of(if_done)?).await?.1,
             None => self.group.state().borrow().as_ref().clone(),
         };
-        let (moves, outlook) = memory.outlook(state).await;
-        Ok(v1::MovesReply { outlook: Some(outlook.into()), ..moves.into() })
+        Ok(memory.moves(state).await.into())
     }
 }
 

@@ -209,7 +209,7 @@ fn show_files(format: Format, bundle: &Bundle, paths: [PathBuf; 3], issued: &str
 
 /// Empty if the viewleaders don't answer.
 async fn endpoints(admin: &Admin) -> Vec<String> {
-    let programs = admin.status_in_detail().await.map(|(_, details)| details.programs).unwrap_or_default();
+    let programs = admin.status().await.map(|status| status.programs).unwrap_or_default();
     let fronts = programs.iter().filter(|program| !program.tenants_address.is_empty());
     let all: std::collections::BTreeSet<_> = fronts.map(|front| format!("https://{}", front.tenants_address)).collect();
     all.into_iter().collect()

@@ -4,7 +4,7 @@ use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, counted, print};
 use clap::{Args, Subcommand};
-use client::{MemberStatus, StatusDetails};
+use client::MemberStatus;
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use wire::MemberRole;
@@ -44,16 +44,15 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &LeadersFlags) -> Result<E
 }
 
 async fn list(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
-    let (status, details) = Admin::new(globals, flags)?.status_in_detail().await?;
-    let members = status.members;
+    let members = Admin::new(globals, flags)?.status().await?.members;
     print(
         globals.output,
         || {
             let reachable = members.iter().filter(|member| is_reachable(member)).count();
             let count = counted(members.len(), "viewleader");
-            format!("{}\n\n{reachable} of {count} reachable", members_table(&members, &details))
+            format!("{}\n\n{reachable} of {count} reachable", members_table(&members))
         },
-        || members.iter().map(|member| member_json(member, &details)).collect(),
+        || members.iter().map(member_json).collect(),
         || members.iter().map(|member| member.address.clone()).collect(),
     )
 }
@@ -89,13 +88,13 @@ fn member_at(members: &[MemberStatus], address: &str) -> Result<u64, Failure> {
     }
 }
 
-pub(crate) fn members_table(members: &[MemberStatus], details: &StatusDetails) -> String {
-    let has_zones = !details.member_zones.is_empty();
+pub(crate) fn members_table(members: &[MemberStatus]) -> String {
+    let has_zones = members.iter().any(|member| !member.zone.is_empty());
     let row = |member: &MemberStatus| {
         let name = if member.name.is_empty() { "–".to_owned() } else { member.name.clone() };
         let known = |number: u64| if is_reachable(member) { number.to_string() } else { "–".to_owned() };
         let (term, applied) = (known(member.raft_term.0), known(member.last_applied));
-        let zone = has_zones.then(|| details.member_zones.get(&member.id).map_or("–", String::as_str).to_owned());
+        let zone = has_zones.then(|| if member.zone.is_empty() { "–".to_owned() } else { member.zone.clone() });
         [member.id.to_string(), name, member.address.clone(), member.role.clone(), term, applied]
             .into_iter()
             .chain(zone)
@@ -110,11 +109,11 @@ fn is_reachable(member: &MemberStatus) -> bool {
     role(member).is_reachable()
 }
 
-pub(crate) fn member_json(member: &MemberStatus, details: &StatusDetails) -> Value {
+pub(crate) fn member_json(member: &MemberStatus) -> Value {
     json!({
         "id": member.id, "name": member.name, "address": member.address, "role": member.role,
         "raft_term": member.raft_term.0, "last_applied": member.last_applied, "http_address": member.http_address,
-        "zone": details.member_zones.get(&member.id).map_or("", String::as_str),
+        "zone": member.zone,
     })
 }
 
@@ -130,14 +129,23 @@ mod tests {
     fn member(id: u64, address: &str, role: &str) -> MemberStatus {
         let (name, role) = (if role == "unreachable" { String::new() } else { format!("v{id}") }, role.to_owned());
         let (address, http_address) = (address.to_owned(), String::new());
-        MemberStatus { id, name, address, role, raft_term: Term(3), last_applied: 17, http_address }
+        MemberStatus {
+            id,
+            name,
+            address,
+            role,
+            raft_term: Term(3),
+            last_applied: 17,
+            http_address,
+            zone: String::new(),
+        }
     }
 
     #[test]
     fn an_unreachable_viewleader_shows_no_numbers() {
         let members = [member(1, "a:1", "leader"), member(3, "b:1", "unreachable"), member(4, "c:1", "learner")];
         assert_eq!(
-            members_table(&members, &StatusDetails::default()),
+            members_table(&members),
             "  id  name  address  role         term  applied\n   1  v1    a:1      leader          3       17\n   \
              3  –     b:1      unreachable     –        –\n   4  v4    c:1      learner         3       17"
         );

@@ -3,7 +3,7 @@
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, print};
-use client::{NodeStatus, StatusDetails};
+use client::NodeStatus;
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -14,12 +14,11 @@ use types::{Duty, NodeInfo, View};
 const ROWS_MAX: usize = 12;
 
 pub(crate) async fn nodes(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
-    let (status, details) = Admin::new(globals, flags)?.status_in_detail().await?;
-    let nodes = status.nodes;
+    let nodes = Admin::new(globals, flags)?.status().await?.nodes;
     print(
         globals.output,
-        || nodes_table(&nodes, &details),
-        || nodes.iter().map(|node| node_json(node, &details)).collect(),
+        || nodes_table(&nodes),
+        || nodes.iter().map(node_json).collect(),
         || nodes.iter().map(|node| node.info.address.clone()).collect(),
     )
 }
@@ -43,8 +42,8 @@ fn is_unheard(node: &NodeStatus) -> bool {
     node.info.alive && node.heartbeat_age_ms.is_none()
 }
 
-fn life(node: &NodeStatus, details: &StatusDetails) -> &'static str {
-    match details.sick.contains_key(&node.info.id) {
+fn life(node: &NodeStatus) -> &'static str {
+    match node.sickness.is_some() {
         true => "sick",
         false if is_unheard(node) => "unknown",
         false => alive_or_dead(node.info.alive),
@@ -72,23 +71,23 @@ pub(crate) fn while_alive(node: &NodeStatus, size: String) -> String {
     if node.info.alive && !is_unheard(node) { size } else { "–".to_owned() }
 }
 
-pub(crate) fn nodes_table(nodes: &[NodeStatus], details: &StatusDetails) -> String {
-    let has_groups = !details.groups.is_empty();
+pub(crate) fn nodes_table(nodes: &[NodeStatus]) -> String {
+    let has_groups = nodes.iter().any(|node| node.group.is_some());
     let row = |node: &NodeStatus| {
         let mut cells = vec![
             node.info.id.to_string(),
             node.info.address.clone(),
             if node.info.zone.is_empty() { "–".to_owned() } else { node.info.zone.clone() },
-            node_state(&node.info, life(node, details)),
+            node_state(&node.info, life(node)),
             node.heartbeat_age_ms.map_or("–".to_owned(), |age| format!("{age} ms ago")),
             node.partitions.to_string(),
             node.primaries.to_string(),
             while_alive(node, node.keys.to_string()),
             while_alive(node, output::bytes(node.bytes)),
             node.epoch.0.to_string(),
-            details.verified_at.get(&node.info.id).copied().map_or("–".to_owned(), ago),
+            node.verified_at_ms.map_or("–".to_owned(), ago),
         ];
-        cells.extend(has_groups.then(|| details.groups.get(&node.info.id).map_or("–".to_owned(), u32::to_string)));
+        cells.extend(has_groups.then(|| node.group.map_or("–".to_owned(), |group| group.to_string())));
         cells
     };
     if nodes.is_empty() {
@@ -112,11 +111,11 @@ pub(crate) fn nodes_table(nodes: &[NodeStatus], details: &StatusDetails) -> Stri
 }
 
 /// For many nodes: a row for each zone, and then one for each node that is not simply alive.
-pub(crate) fn nodes_summary(nodes: &[NodeStatus], details: &StatusDetails) -> String {
+pub(crate) fn nodes_summary(nodes: &[NodeStatus]) -> String {
     let mut zones: BTreeMap<&str, Vec<&NodeStatus>> = BTreeMap::new();
     nodes.iter().for_each(|node| zones.entry(&node.info.zone).or_default().push(node));
     if nodes.len() <= ROWS_MAX || zones.len() > ROWS_MAX {
-        return nodes_table(nodes, details);
+        return nodes_table(nodes);
     }
     let row = |(zone, nodes): (&&str, &Vec<&NodeStatus>)| {
         let alive = || nodes.iter().filter(|node| node.info.alive);
@@ -133,14 +132,13 @@ pub(crate) fn nodes_summary(nodes: &[NodeStatus], details: &StatusDetails) -> St
     };
     let rows = Vec::from_iter(zones.iter().map(row));
     let mut text = output::table(&["zone", "nodes", "alive", "partitions each", "primaries", "keys", "bytes"], &rows);
-    let has_news = |node: &&NodeStatus| {
-        !node.info.alive || node.info.duty != Duty::Active || details.sick.contains_key(&node.info.id)
-    };
+    let has_news = |node: &&NodeStatus| !node.info.alive || node.info.duty != Duty::Active || node.sickness.is_some();
     let news = Vec::from_iter(nodes.iter().filter(has_news).take(ROWS_MAX).cloned());
     if !news.is_empty() {
-        text += &format!("\n\n{}", nodes_table(&news, details));
+        text += &format!("\n\n{}", nodes_table(&news));
     }
-    let groups = details.groups.values().max().map_or(String::new(), |count| format!(" in {count} groups"));
+    let groups =
+        nodes.iter().filter_map(|node| node.group).max().map_or(String::new(), |count| format!(" in {count} groups"));
     text + &format!("\n  {} nodes{groups}; dhtctl nodes lists them all", nodes.len())
 }
 
@@ -153,16 +151,16 @@ fn ago(at_ms: u64) -> String {
     }
 }
 
-pub(crate) fn node_json(node: &NodeStatus, details: &StatusDetails) -> Value {
+pub(crate) fn node_json(node: &NodeStatus) -> Value {
     json!({
         "node": node.info.id.0,
         "address": node.info.address,
         "http_address": node.info.http_address,
         "zone": node.info.zone,
-        "group": details.groups.get(&node.info.id),
+        "group": node.group,
         "weight": node.info.weight,
         "alive": node.info.alive,
-        "sickness": details.sick.get(&node.info.id),
+        "sickness": node.sickness,
         "duty": duty_name(node.info.duty),
         "heartbeat_age_ms": node.heartbeat_age_ms,
         "partitions": node.partitions,
@@ -170,7 +168,7 @@ pub(crate) fn node_json(node: &NodeStatus, details: &StatusDetails) -> Value {
         "keys": node.keys,
         "bytes": node.bytes,
         "epoch": node.epoch.0,
-        "verified_at_ms": details.verified_at.get(&node.info.id),
+        "verified_at_ms": node.verified_at_ms,
     })
 }
 
@@ -212,7 +210,19 @@ pub(crate) mod tests {
     pub(crate) fn node_status(info: NodeInfo) -> NodeStatus {
         let heartbeat_age_ms = info.alive.then_some(40);
         let (epoch, requests) = (Epoch(12), 40);
-        NodeStatus { info, heartbeat_age_ms, partitions: 2, primaries: 1, keys: 1200, bytes: 3 << 20, epoch, requests }
+        NodeStatus {
+            info,
+            heartbeat_age_ms,
+            partitions: 2,
+            primaries: 1,
+            keys: 1200,
+            bytes: 3 << 20,
+            epoch,
+            requests,
+            sickness: None,
+            group: None,
+            verified_at_ms: None,
+        }
     }
 
     #[test]
@@ -235,7 +245,7 @@ pub(crate) mod tests {
     fn without_a_leader_no_node_is_called_alive() {
         let unheard = |id| NodeStatus { heartbeat_age_ms: None, ..node_status(node(id, true)) };
         for count in [1, ROWS_MAX as u64 + 1] {
-            let text = nodes_summary(&Vec::from_iter((1..=count).map(unheard)), &StatusDetails::default());
+            let text = nodes_summary(&Vec::from_iter((1..=count).map(unheard)));
             let row = text.lines().nth(1).unwrap();
             assert!(row.contains("unknown") && !row.contains("alive"), "{text}");
         }
@@ -245,8 +255,8 @@ pub(crate) mod tests {
     #[test]
     fn a_draining_node_is_marked() {
         let leaving = node_status(NodeInfo { duty: Duty::Draining, ..node(1, true) });
-        let table = nodes_table(std::slice::from_ref(&leaving), &StatusDetails::default());
+        let table = nodes_table(std::slice::from_ref(&leaving));
         assert!(table.contains("  alive, draining  "), "{table}");
-        assert_eq!(node_json(&leaving, &StatusDetails::default())["duty"], "draining");
+        assert_eq!(node_json(&leaving)["duty"], "draining");
     }
 }

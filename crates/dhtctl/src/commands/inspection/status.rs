@@ -6,7 +6,7 @@ use crate::commands::inspection::nodes::{node_json, nodes_summary};
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, counted, print};
-use client::{ClusterStatus, MayFail, MemberStatus, Moves, StatusDetails, Verdict};
+use client::{ClusterStatus, MayFail, MemberStatus, Moves, Verdict};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::borrow::Borrow;
@@ -19,8 +19,8 @@ const NAMES_SHOWN_MAX: usize = 6;
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
     let admin = Admin::new(globals, flags)?;
-    let (status, details, moves, failure) = match tokio::try_join!(admin.status_in_detail(), admin.moves()) {
-        Ok(((status, details), moves)) => (status, details, moves, None),
+    let (status, moves, failure) = match tokio::try_join!(admin.status(), admin.moves()) {
+        Ok((status, moves)) => (status, moves, None),
         // Without a majority, a viewleader still knows which others are missing.
         Err(failure) => match admin.status_without_majority().await {
             Ok(mut status) => {
@@ -28,7 +28,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
                 for member in status.members.iter_mut().filter(|member| role(member).is_leader()) {
                     member.role = MemberRole::Candidate.name().to_owned();
                 }
-                (status, StatusDetails::default(), Moves::default(), Some(failure))
+                (status, Moves::default(), Some(failure))
             }
             Err(_) => return Err(failure),
         },
@@ -36,9 +36,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
     let scheme = if admin.authority().is_some() { "https" } else { "http" };
     print(
         globals.output,
-        || status_text(&status, &details, &moves, scheme),
-        || status_json(&status, &details, &moves),
-        || vec![health(&status, &details).to_owned()],
+        || status_text(&status, &moves, scheme),
+        || status_json(&status, &moves),
+        || vec![health(&status).to_owned()],
     )?;
     if admin.authority().is_some()
         && let Ok(directory) = globals.identity_directory_of(flags)
@@ -55,7 +55,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
 }
 
 /// The most serious problem, in one word.
-pub(crate) fn health(status: &ClusterStatus, details: &StatusDetails) -> &'static str {
+pub(crate) fn health(status: &ClusterStatus) -> &'static str {
     if !has_leader(status) {
         "leaderless"
     } else if !status.has_map {
@@ -64,17 +64,21 @@ pub(crate) fn health(status: &ClusterStatus, details: &StatusDetails) -> &'stati
         "unavailable"
     } else if !status.under_replicated.is_empty() {
         "under-replicated"
-    } else if !details.sick.is_empty() {
+    } else if has_sick_node(status) {
         "sick"
     } else if users_notice(status) {
         "failing"
-    } else if !details.dead_fronts.is_empty() {
+    } else if !status.dead_fronts.is_empty() {
         "front-missing"
-    } else if !status.not_serving.is_empty() || details.awaits_reports {
+    } else if !status.not_serving.is_empty() || status.awaits_reports {
         "settling"
     } else {
         "healthy"
     }
+}
+
+fn has_sick_node(status: &ClusterStatus) -> bool {
+    status.nodes.iter().any(|node| node.sickness.is_some())
 }
 
 fn users_notice(status: &ClusterStatus) -> bool {
@@ -87,10 +91,10 @@ fn has_leader(status: &ClusterStatus) -> bool {
 
 /// Whether nothing is missing: all viewleaders vote, and every replica is up to date. Upgrades wait for this between two
 /// servers. That the next one may stop unnoticed also takes three replicas and three viewleaders.
-fn is_whole(status: &ClusterStatus, details: &StatusDetails) -> bool {
+fn is_whole(status: &ClusterStatus) -> bool {
     let problems = [&status.without_quorum, &status.not_serving, &status.under_replicated, &status.catching_up];
     let all_vote = status.members.iter().all(|member| role(member).is_voting());
-    let all_work = details.sick.is_empty() && !details.awaits_reports;
+    let all_work = !has_sick_node(status) && !status.awaits_reports;
     status.has_map && all_vote && all_work && problems.iter().all(|partitions| partitions.is_empty())
 }
 
@@ -107,43 +111,43 @@ fn console_text(members: &[MemberStatus], scheme: &str) -> String {
     member.map(|member| format!("\nweb console: {scheme}://{}/", member.http_address)).unwrap_or_default()
 }
 
-fn level_text(details: &StatusDetails) -> String {
-    match (details.protocol_level, &details.protocol_level_held_by[..]) {
+fn level_text(status: &ClusterStatus) -> String {
+    match (status.protocol_level, &status.protocol_level_held_by[..]) {
         (None, _) => String::new(),
         (Some(level), []) => format!("\nprotocol level: {level}"),
         (Some(level), held_by) => format!("\nprotocol level: {level}, held back: {}", first_names(held_by)),
     }
 }
 
-fn status_text(status: &ClusterStatus, details: &StatusDetails, moves: &Moves, scheme: &str) -> String {
+fn status_text(status: &ClusterStatus, moves: &Moves, scheme: &str) -> String {
     let mut text = format!(
         "{}cluster {}, epoch {}: {}{}{}\n\nviewleaders\n{}\n\nstorage nodes{}\n{}\n\npartitions\n{}",
         verdict_text(&status.verdict),
         status.cluster,
         status.epoch.0,
-        health(status, details),
-        level_text(details),
+        health(status),
+        level_text(status),
         console_text(&status.members, scheme),
-        members_table(&status.members, details),
+        members_table(&status.members),
         if has_leader(status) { "" } else { ", as last known" },
-        nodes_summary(&status.nodes, details),
+        nodes_summary(&status.nodes),
         partitions_summary(status, moves),
     );
-    if let Some(may_fail) = details.may_fail.filter(|_| status.has_map) {
-        text.push_str(&format!("\n  may fail now: {}", may_fail.words_with_hosts(details.host_may_fail)));
+    if let Some(may_fail) = status.may_fail.filter(|_| status.has_map) {
+        text.push_str(&format!("\n  may fail now: {}", may_fail.words_with_hosts(status.host_may_fail)));
     }
     let fronts: Vec<Vec<String>> =
-        fronts(details).map(|front| vec![front.address.clone(), first_names(&namespaces(front))]).collect();
+        fronts(status).map(|front| vec![front.address.clone(), first_names(&namespaces(front))]).collect();
     if !fronts.is_empty() {
         text.push_str(&format!("\n\netcd fronts\n{}", output::table(&["address", "namespaces"], &fronts)));
     }
     let age = |age_ms| output::whole_seconds(std::time::Duration::from_millis(age_ms)) + " ago";
     let backups: Vec<Vec<String>> =
-        backups(details).map(|task| vec![task.name.clone(), task.age_ms.map_or("never".to_owned(), age)]).collect();
+        backups(status).map(|task| vec![task.name.clone(), task.age_ms.map_or("never".to_owned(), age)]).collect();
     if !backups.is_empty() {
         text.push_str(&format!("\n\nbackups\n{}", output::table(&["target", "last current"], &backups)));
     }
-    for (title, lines) in [("alarms", &status.alarms), ("notices", &details.notices)] {
+    for (title, lines) in [("alarms", &status.alarms), ("notices", &status.notices)] {
         if !lines.is_empty() {
             text.push_str(&format!("\n\n{title}\n  {}", lines.join("\n  ")));
         }
@@ -151,12 +155,12 @@ fn status_text(status: &ClusterStatus, details: &StatusDetails, moves: &Moves, s
     text
 }
 
-pub(super) fn fronts(details: &StatusDetails) -> impl Iterator<Item = &Program> {
-    details.programs.iter().filter(|program| program.kind == Program::FRONT)
+pub(super) fn fronts(status: &ClusterStatus) -> impl Iterator<Item = &Program> {
+    status.programs.iter().filter(|program| program.kind == Program::FRONT)
 }
 
-fn backups(details: &StatusDetails) -> impl Iterator<Item = &Task> {
-    details.tasks.iter().filter(|task| task.kind == Task::BACKUP)
+fn backups(status: &ClusterStatus) -> impl Iterator<Item = &Task> {
+    status.tasks.iter().filter(|task| task.kind == Task::BACKUP)
 }
 
 fn namespaces(front: &Program) -> Vec<&str> {
@@ -209,14 +213,14 @@ fn moves_summary(moves: &Moves) -> Option<String> {
     Some(format!("  moving: {underway} under way{blocked}, {planned} planned{paused}; see dhtctl rebalance status"))
 }
 
-fn status_json(status: &ClusterStatus, details: &StatusDetails, moves: &Moves) -> Value {
+fn status_json(status: &ClusterStatus, moves: &Moves) -> Value {
     let numbers = |list: &[PartitionId]| list.iter().map(|p| p.0).collect::<Vec<_>>();
     json!({
         "cluster": status.cluster.to_string(),
         "epoch": status.epoch.0,
-        "health": health(status, details),
-        "leaders": status.members.iter().map(|member| member_json(member, details)).collect::<Vec<_>>(),
-        "nodes": status.nodes.iter().map(|node| node_json(node, details)).collect::<Vec<_>>(),
+        "health": health(status),
+        "leaders": status.members.iter().map(member_json).collect::<Vec<_>>(),
+        "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
         "partition_count": status.partition_count,
         "replication": status.replication,
         "expected_nodes": status.expected_nodes,
@@ -225,20 +229,20 @@ fn status_json(status: &ClusterStatus, details: &StatusDetails, moves: &Moves) -
         "not_serving": numbers(&status.not_serving),
         "under_replicated": numbers(&status.under_replicated),
         "catching_up": numbers(&status.catching_up),
-        "whole": is_whole(status, details),
-        "may_fail": if has_leader(status) { details.may_fail } else { Some(MayFail::Nothing) }.map(MayFail::name),
-        "host_may_fail": details.host_may_fail,
+        "whole": is_whole(status),
+        "may_fail": if has_leader(status) { status.may_fail } else { Some(MayFail::Nothing) }.map(MayFail::name),
+        "host_may_fail": status.host_may_fail,
         "moves": {
             "underway": moves.underway.len(), "planned": moves.planned.len(),
             "paused": moves.paused, "complete": moves.complete,
         },
-        "protocol_level": details.protocol_level.map(|level| level.to_string()),
-        "protocol_level_held_by": details.protocol_level_held_by,
+        "protocol_level": status.protocol_level.map(|level| level.to_string()),
+        "protocol_level_held_by": status.protocol_level_held_by,
         "alarms": status.alarms,
-        "notices": details.notices,
-        "fronts": fronts(details).map(|front| json!({ "address": front.address, "namespaces": namespaces(front) })).collect::<Vec<_>>(),
-        "dead_fronts": details.dead_fronts,
-        "backups": backups(details).map(|task| json!({ "target": task.name, "age_ms": task.age_ms })).collect::<Vec<_>>(),
+        "notices": status.notices,
+        "fronts": fronts(status).map(|front| json!({ "address": front.address, "namespaces": namespaces(front) })).collect::<Vec<_>>(),
+        "dead_fronts": status.dead_fronts,
+        "backups": backups(status).map(|task| json!({ "target": task.name, "age_ms": task.age_ms })).collect::<Vec<_>>(),
         "verdict": verdict_json(&status.verdict),
     })
 }
@@ -265,6 +269,7 @@ pub(crate) mod tests {
             raft_term: Term(3),
             last_applied: 17,
             http_address: "127.0.0.1:39080".into(),
+            zone: String::new(),
         };
         ClusterStatus {
             cluster: ClusterId(0xabc),
@@ -275,12 +280,8 @@ pub(crate) mod tests {
             replication: 2,
             expected_nodes: 2,
             has_map: true,
-            without_quorum: vec![],
-            not_serving: vec![],
             under_replicated: vec![PartitionId(0), PartitionId(1)],
-            catching_up: vec![],
             alarms: vec!["n2 is gone".into()],
-            traffic: vec![],
             verdict: Verdict {
                 level: "care".into(),
                 sentence: "n2 is dead. Nothing is lost.".into(),
@@ -289,13 +290,14 @@ pub(crate) mod tests {
                 command: "dhtctl node remove n2".into(),
                 afterwards: String::new(),
             },
+            ..ClusterStatus::default()
         }
     }
 
     #[test]
     fn status_shows_every_problem() {
         assert_eq!(
-            status_text(&status(), &StatusDetails::default(), &Moves::default(), "http"),
+            status_text(&status(), &Moves::default(), "http"),
             "\
 n2 is dead. Nothing is lost.
 Users notice nothing.
@@ -327,7 +329,7 @@ alarms
     #[test]
     fn before_partitions_are_assigned_status_says_what_is_missing() {
         let early = ClusterStatus { has_map: false, nodes: vec![], under_replicated: vec![], ..status() };
-        let text = status_text(&early, &StatusDetails::default(), &Moves::default(), "http");
+        let text = status_text(&early, &Moves::default(), "http");
         assert!(text.contains(": waiting\n"), "{text}");
         assert!(text.contains("none yet; start one with: dhtctl storaged"), "{text}");
         assert!(text.contains("0 of 2 storage nodes have registered"), "{text}");
@@ -335,17 +337,17 @@ alarms
 
     #[test]
     fn status_says_what_holds_the_protocol_level_back() {
-        let mut details = StatusDetails::default();
-        details.protocol_level = Some(types::ProtocolLevel::V0_7);
-        details.protocol_level_held_by = vec!["viewleader 2 announces 0.7".into(), "n2 is down".into()];
-        let text = status_text(&status(), &details, &Moves::default(), "http");
+        let mut status = status();
+        status.protocol_level = Some(types::ProtocolLevel::V0_7);
+        status.protocol_level_held_by = vec!["viewleader 2 announces 0.7".into(), "n2 is down".into()];
+        let text = status_text(&status, &Moves::default(), "http");
         assert!(text.contains("\nprotocol level: 0.7, held back: viewleader 2 announces 0.7, n2 is down\n"), "{text}");
     }
 
     /// Guards against changes that break scripts.
     #[test]
     fn json_keeps_its_fields() {
-        let json = status_json(&status(), &StatusDetails::default(), &Moves::default());
+        let json = status_json(&status(), &Moves::default());
         assert_eq!(json["health"], "under-replicated");
         assert_eq!(json["under_replicated"], json!([0, 1]));
         assert_eq!(json["leaders"][0]["role"], "leader");
@@ -358,7 +360,7 @@ alarms
     #[test]
     fn a_cluster_is_whole_only_if_nothing_is_missing() {
         let whole = ClusterStatus { under_replicated: vec![], ..status() };
-        assert!(is_whole(&whole, &StatusDetails::default()));
+        assert!(is_whole(&whole));
         let catching_up = ClusterStatus { catching_up: vec![PartitionId(1)], ..whole.clone() };
         assert!(partitions_summary(&catching_up, &Moves::default()).ends_with("\n  still catching up: 1 (p1)"));
         let mut silent = whole.clone();
@@ -371,11 +373,7 @@ alarms
             ClusterStatus { has_map: false, ..whole },
         ];
         for status in not_whole {
-            assert_eq!(
-                status_json(&status, &StatusDetails::default(), &Moves::default())["whole"],
-                false,
-                "{status:?}"
-            );
+            assert_eq!(status_json(&status, &Moves::default())["whole"], false, "{status:?}");
         }
     }
 

@@ -100,11 +100,11 @@ pub(crate) async fn run(globals: &GlobalFlags, action: ClusterAction) -> Result<
         }
     };
     if let Some(change) = change {
-        admin.carry_out(&change).await?;
+        admin.operate(change).await?;
     }
     // After a change, too, show all settings.
-    let (moves, outlook) = admin.outlook(None).await?;
-    let (groups, level) = (outlook.group_size, admin.view().await?.level);
+    let moves = admin.moves().await?;
+    let (groups, level) = (moves.outlook.group_size, admin.view().await?.level);
     print(globals.output, || text(&moves, groups, level), || json(&moves, groups, level), || raw(&moves, groups))
 }
 

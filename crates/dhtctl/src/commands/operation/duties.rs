@@ -6,7 +6,7 @@ use client::{Moves, Order, Outlook};
 use daemon::{Exit, Failure};
 use types::{Duty, Epoch, NodeId, View};
 
-/// Returns the epoch from which the nodes have the duty, the moves that follow, and what they lead to.
+/// Returns the epoch from which the nodes have the duty, and the moves that follow.
 ///
 /// P64 (zones), P91 (hosts): if too few zones or hosts are left afterwards, it asks at a terminal unless `is_confirmed`, and otherwise warns.
 pub(crate) async fn give(
@@ -14,23 +14,23 @@ pub(crate) async fn give(
     nodes: &[NodeId],
     duty: Duty,
     is_confirmed: bool,
-) -> Result<(Epoch, Moves, Outlook), Failure> {
-    let mut unit = if duty.leaves() { may_be_lost(&admin.outlook(None).await?.1) } else { None };
+) -> Result<(Epoch, Moves), Failure> {
+    let mut unit = if duty.leaves() { may_be_lost(&admin.moves().await?.outlook) } else { None };
     if let Some(lost) = unit
         && !is_confirmed
         && question::is_attended()
-        && may_be_lost(&admin.outlook(Some(&Order::set_duties(nodes, duty))).await?.1).is_none()
+        && may_be_lost(&admin.moves_after(&Order::set_duties(nodes, duty)).await?.outlook).is_none()
     {
         question::confirm(&format!("Warning: {}.\n", warning(nodes, lost)), &format!("give up the {lost}"), "changed")?;
         unit = None;
     }
     let epoch = order(admin, nodes, duty).await?;
     // Another command may have taken the zone's other nodes meanwhile.
-    let (moves, outlook) = admin.outlook_with_retries().await?;
-    if let Some(lost) = unit.filter(|_| may_be_lost(&outlook).is_none()) {
+    let moves = admin.moves_with_retries().await?;
+    if let Some(lost) = unit.filter(|_| may_be_lost(&moves.outlook).is_none()) {
         output::note(&format!("warning: {}", warning(nodes, lost)));
     }
-    Ok((epoch, moves, outlook))
+    Ok((epoch, moves))
 }
 
 /// `zone` or `host`, if the nodes are spread so that any one of those can be lost.
@@ -52,7 +52,7 @@ async fn order(admin: &Admin, nodes: &[NodeId], duty: Duty) -> Result<Epoch, Fai
     let is_forgotten =
         |view: &View, node: &NodeId| duty.leaves() && before.nodes.contains_key(node) && !view.nodes.contains_key(node);
     loop {
-        let failure = match admin.carry_out(&Order::set_duties(&left, duty)).await {
+        let failure = match admin.operate(Order::set_duties(&left, duty)).await {
             Ok(epoch) => return Ok(epoch),
             Err(failure) => failure,
         };

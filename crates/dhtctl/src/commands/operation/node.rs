@@ -9,7 +9,7 @@ use crate::parsers::NodeName;
 use crate::terminal::output::{self, counted, print};
 use crate::terminal::waiting;
 use clap::{Args, Subcommand};
-use client::{Move, Moves, Operation, Order, Outlook};
+use client::{Move, Moves, Operation, Order};
 use daemon::{Exit, Failure};
 use indicatif::ProgressBar;
 use serde_json::json;
@@ -98,10 +98,10 @@ pub(crate) async fn run(globals: &GlobalFlags, action: NodeAction) -> Result<Exi
             let admin = Admin::new(globals, &flags.node.cluster)?;
             let (node, weight) = (admin.node_id(&flags.node.node).await?, flags.weight);
             let epoch = admin.operate(&Operation::SetWeight { node, weight }).await?;
-            let (moves, outlook) = admin.outlook(None).await?;
+            let moves = admin.moves().await?;
             print(
                 globals.output,
-                || format!("{node} now has weight {weight}; {}", next_steps(&moves, &outlook)),
+                || format!("{node} now has weight {weight}; {}", next_steps(&moves)),
                 || json!({ "node": node.0, "weight": weight, "epoch": epoch.0 }),
                 || vec![node.0.to_string()],
             )
@@ -115,7 +115,7 @@ async fn set_duty(globals: &GlobalFlags, flags: &LeaveFlags, duty: Duty, waits: 
     if flags.dry_run {
         return plan::run(globals, &admin, Some(&Order::set_duties(&nodes, duty))).await;
     }
-    let (epoch, moves, outlook) = duties::give(&admin, &nodes, duty, flags.yes).await?;
+    let (epoch, moves) = duties::give(&admin, &nodes, duty, flags.yes).await?;
     let numbers = Vec::from_iter(nodes.iter().map(|node| node.0));
     let mut json = json!({ "nodes": numbers, "duty": duty_name(duty), "epoch": epoch.0 });
     if let [node] = numbers[..] {
@@ -140,7 +140,7 @@ async fn set_duty(globals: &GlobalFlags, flags: &LeaveFlags, duty: Duty, waits: 
                 "removed {}; nothing can be rebuilt now: see dhtctl rebalance status",
                 output::node_list(&nodes)
             ),
-            false => duty_text(&nodes, duty, &moves, &outlook),
+            false => duty_text(&nodes, duty, &moves),
         }
     };
     print(globals.output, || text, || json, || numbers.iter().map(u64::to_string).collect())
@@ -150,11 +150,10 @@ fn leaving<'a>(moves: &'a Moves, nodes: &'a [NodeId]) -> impl Iterator<Item = &'
     moves.underway.iter().chain(&moves.planned).filter(|moving| moving.leaves.is_some_and(|node| nodes.contains(&node)))
 }
 
-fn duty_text(nodes: &[NodeId], duty: Duty, moves: &Moves, outlook: &Outlook) -> String {
+fn duty_text(nodes: &[NodeId], duty: Duty, moves: &Moves) -> String {
     let count = counted(leaving(moves, nodes).count(), if nodes.len() == 1 { "partition" } else { "replica" });
     let bytes = output::bytes(leaving(moves, nodes).map(|moving| moving.bytes).sum());
-    let (empty, names, next) =
-        (leaving(moves, nodes).next().is_none(), output::node_list(nodes), next_steps(moves, outlook));
+    let (empty, names, next) = (leaving(moves, nodes).next().is_none(), output::node_list(nodes), next_steps(moves));
     let [is, has, it, keeps] = match nodes {
         [_] => ["is", "has", "it", "keeps its data and gets"],
         _ => ["are", "have", "them", "keep their data and get"],
@@ -177,9 +176,9 @@ fn duty_text(nodes: &[NodeId], duty: Duty, moves: &Moves, outlook: &Outlook) -> 
 }
 
 /// What happens next, and how to follow it.
-fn next_steps(moves: &Moves, outlook: &Outlook) -> String {
+fn next_steps(moves: &Moves) -> String {
     match moves.underway.len() + moves.planned.len() {
-        0 if outlook.unfinished.is_empty() => "nothing has to move".to_owned(),
+        0 if moves.outlook.unfinished.is_empty() => "nothing has to move".to_owned(),
         0 => "nothing can move now: see dhtctl rebalance status".to_owned(),
         _ if moves.paused => PAUSED.to_owned(),
         count => format!("{count} replicas to move in total; follow with: dhtctl rebalance status --watch"),
@@ -194,7 +193,7 @@ pub(crate) async fn wait_until_empty(admin: &Admin, nodes: &[NodeId], since: Epo
     every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         every.tick().await;
-        let (moves, outlook) = admin.outlook_with_retries().await?;
+        let moves = admin.moves_with_retries().await?;
         let view = admin.view().await?;
         // The answer may come from a server that has not seen the drain yet.
         if view.epoch >= since {
@@ -207,7 +206,7 @@ pub(crate) async fn wait_until_empty(admin: &Admin, nodes: &[NodeId], since: Epo
         }
         let paused = moves.paused.then(|| PAUSED.to_owned());
         let unfinished =
-            outlook.unfinished.into_iter().filter(|_| moves.underway.is_empty() && moves.planned.is_empty());
+            moves.outlook.unfinished.into_iter().filter(|_| moves.underway.is_empty() && moves.planned.is_empty());
         for line in moves.underway.iter().filter_map(|moving| moving.blocked.clone()).chain(paused).chain(unfinished) {
             if reported.insert(line.clone()) {
                 match &bar {
@@ -258,10 +257,9 @@ mod tests {
     /// Guards against counting moves of other nodes.
     #[test]
     fn the_answer_says_what_happens_next() {
-        let mut waiting = Outlook::default();
-        waiting.unfinished.push("a replica is missing".into());
-        assert!(duty_text(&[NodeId(3)], Duty::Active, &Moves::default(), &waiting).contains("nothing can move now"));
-        let duty_text = |nodes: &[NodeId], duty, moves: &Moves| duty_text(nodes, duty, moves, &Outlook::default());
+        let mut waiting = Moves::default();
+        waiting.outlook.unfinished.push("a replica is missing".into());
+        assert!(duty_text(&[NodeId(3)], Duty::Active, &waiting).contains("nothing can move now"));
         let moves = Moves { underway: vec![moving(3)], planned: vec![moving(3), moving(1)], ..Moves::default() };
         assert_eq!(
             duty_text(&[NodeId(3)], Duty::Draining, &moves),

@@ -130,7 +130,7 @@ pub(crate) async fn remove(globals: &GlobalFlags, flags: RmServerFlags) -> Resul
     };
     wait_until_complete(&admin, epoch).await?;
     if admin.confirmed_view().await?.configurations.iter().any(|configuration| configuration.names(node)) {
-        let why = admin.outlook(None).await?.1.unfinished.into_iter().next().unwrap_or_default();
+        let why = admin.moves().await?.outlook.unfinished.into_iter().next().unwrap_or_default();
         return Err(Failure::unavailable(format!("{node} is removed, but its replicas are not rebuilt yet: {why}")));
     }
     print(
@@ -173,7 +173,7 @@ pub(crate) async fn add(globals: &GlobalFlags, flags: AddServerFlags) -> Result<
     };
     wait_until_complete(&admin, Epoch(0)).await?;
     // Moves also end if they can't go on, for example while another node is dead.
-    let (_, outlook) = admin.outlook_with_retries().await?;
+    let outlook = admin.moves_with_retries().await?.outlook;
     let view = admin.with_retries(async || admin.confirmed_view().await).await?;
     let held = view.configurations.iter().filter(|configuration| configuration.replicas.contains(&node)).count();
     print(

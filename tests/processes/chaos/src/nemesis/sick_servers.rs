@@ -77,7 +77,7 @@ pub(super) async fn blocked_logs(context: &mut FaultContext<'_>) -> Result<Strin
         context.cluster.await_healthy().await?;
     }
     let verdict = promise::await_promise(context).await?;
-    let notices = context.cluster.leaders().status_in_detail().await?.1.notices;
+    let notices = context.cluster.leaders().status().await?.notices;
     let named = notices.iter().filter(|notice| notice.contains("log collector")).count();
     if named != unread.len() {
         return Err(Error::Cluster(format!("status names {named} of {} blocked logs: {notices:?}", unread.len())));

@@ -48,9 +48,9 @@ async fn await_zone_safety(context: &FaultContext<'_>, groups: Option<u32>) -> R
     let mut last = None;
     while began.elapsed() < REGROUPS_WITHIN {
         context.cluster.check_processes()?;
-        if let Ok((status, details)) = context.cluster.leaders().status_in_detail().await {
-            let groups_now = details.groups.values().max().copied().unwrap_or(1);
-            if groups.is_none_or(|groups| groups == groups_now) && details.may_fail == Some(MayFail::Zone) {
+        if let Ok(status) = context.cluster.leaders().status().await {
+            let groups_now = status.nodes.iter().filter_map(|node| node.group).max().unwrap_or(1);
+            if groups.is_none_or(|groups| groups == groups_now) && status.may_fail == Some(MayFail::Zone) {
                 return Ok(());
             }
             last = Some((groups_now, status.verdict));

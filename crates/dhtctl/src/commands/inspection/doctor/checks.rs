@@ -32,8 +32,6 @@ const DAY_S: u64 = 24 * 3600;
 pub(super) struct Facts {
     /// Or why the viewleaders don't know it.
     pub(super) status: Result<ClusterStatus, String>,
-    /// The notices of the status.
-    pub(super) notices: Vec<String>,
     pub(super) servers: Vec<Server>,
     /// Of the storage nodes that have told theirs.
     pub(super) stores: BTreeMap<NodeId, CompactReply>,
@@ -90,7 +88,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
             summary: format!("{} of {} answer", answers.len(), counted(facts.servers.len(), "server")),
             findings: facts.servers.iter().filter_map(unanswered).collect(),
         },
-        cluster(&facts.status, &facts.notices),
+        cluster(&facts.status),
         detours(&facts.servers, &answers),
         clocks(&answers),
         Check {
@@ -139,7 +137,7 @@ fn unanswered(server: &Server) -> Option<Finding> {
 }
 
 /// The viewleaders know best what is wrong with the cluster as a whole.
-fn cluster(status: &Result<ClusterStatus, String>, notices: &[String]) -> Check {
+fn cluster(status: &Result<ClusterStatus, String>) -> Check {
     let (summary, findings) = match status {
         Err(why) => {
             let advice = "start viewleaders until more than half of them run. Until then, reads and writes continue, but no \
@@ -154,7 +152,7 @@ fn cluster(status: &Result<ClusterStatus, String>, notices: &[String]) -> Check 
                 wrong(format!("{} {}", verdict.sentence, verdict.meaning), advice)
             });
             let alarms = status.alarms.iter().map(|alarm| wrong(alarm.clone(), "see dhtctl status"));
-            let notices = notices.iter().map(|notice| note(notice.clone(), "see dhtctl status"));
+            let notices = status.notices.iter().map(|notice| note(notice.clone(), "see dhtctl status"));
             let lost = status.without_quorum.len();
             let partitions = counted(status.partition_count as usize, "partition");
             let summary = match lost {
@@ -339,14 +337,14 @@ mod tests {
 
     fn wrong_checks(servers: Vec<Server>, now_s: u64) -> Vec<&'static str> {
         let status = all_right();
-        let checks = all(&Facts { status: Ok(status), notices: vec![], servers, stores: BTreeMap::new(), now_s });
+        let checks = all(&Facts { status: Ok(status), servers, stores: BTreeMap::new(), now_s });
         checks.into_iter().filter(|check| !check.is_passed()).map(|check| check.name).collect()
     }
 
     /// Guards against a doctor that is silent about a notice, or fails because of one.
     #[test]
     fn a_notice_is_a_remark() {
-        let check = cluster(&Ok(all_right()), &["n4 has no zone".into()]);
+        let check = cluster(&Ok(ClusterStatus { notices: vec!["n4 has no zone".into()], ..all_right() }));
         assert!(check.is_passed() && check.findings.iter().any(|finding| finding.what == "n4 has no zone"));
     }
 
@@ -386,13 +384,8 @@ mod tests {
             answer: Err(Failure::new(Exit::Unavailable, "connection refused")),
         };
         assert_eq!(wrong_checks(vec![silent], 2_000), ["servers"]);
-        let without = all(&Facts {
-            status: Err("no leader".into()),
-            notices: vec![],
-            servers: vec![],
-            stores: BTreeMap::new(),
-            now_s: 0,
-        });
+        let without =
+            all(&Facts { status: Err("no leader".into()), servers: vec![], stores: BTreeMap::new(), now_s: 0 });
         assert!(without.iter().any(|check| check.name == "cluster" && !check.is_passed()));
     }
 }

@@ -11,7 +11,7 @@ use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output;
 use crate::terminal::progress::Progress;
 use checks::{Check, Facts, Server};
-use client::{ClusterStatus, Leaders, StatusDetails};
+use client::{ClusterStatus, Leaders};
 use daemon::{Exit, Failure};
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -26,10 +26,7 @@ pub(crate) const HELP: &str = "Checks whether every server answers, whether all 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
     let progress = Progress::of_servers();
     let leaders = globals.leaders(flags)?;
-    let (status, details) = match Admin::new(globals, flags)?.status_in_detail().await {
-        Ok((status, details)) => (Ok(status), details),
-        Err(failure) => (Err(failure), StatusDetails::default()),
-    };
+    let status = Admin::new(globals, flags)?.status().await;
     let addresses = match &status {
         Ok(status) => of_status(status),
         Err(failure) => {
@@ -52,8 +49,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
     drop(progress);
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let status = status.map_err(|failure| failure.message);
-    let mut checks = checks::all(&Facts { status, notices: details.notices, servers, stores, now_s });
-    checks.push(round_trips::check(&details.round_trips));
+    let round_trips = status.as_ref().map(|status| status.round_trips.clone()).unwrap_or_default();
+    let mut checks = checks::all(&Facts { status, servers, stores, now_s });
+    checks.push(round_trips::check(&round_trips));
     let healthy = checks.iter().all(Check::is_passed);
     output::print(
         globals.output,

@@ -47,7 +47,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &TopFlags) -> Result<Exit,
     let view = View { selection: flags.selection.clone(), ..View::default() };
     let survey = admin.partition_survey();
     let figures = fetch(&admin, &survey).await?;
-    let health = health(&figures.status, &figures.details);
+    let health = health(&figures.status);
     let is_live = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
     if globals.output != Format::Table || !is_live {
         return output::print(
@@ -66,9 +66,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &TopFlags) -> Result<Exit,
 }
 
 async fn fetch(admin: &Admin, survey: &PartitionSurvey) -> Result<Figures, Failure> {
-    let ((status, details), moves) = tokio::try_join!(admin.status_in_detail(), admin.moves())?;
+    let (status, moves) = tokio::try_join!(admin.status(), admin.moves())?;
     let partitions = survey.ask(status.cluster, status.nodes.iter().map(|node| &node.info)).await;
-    Ok(Figures { status, details, moves, partitions })
+    Ok(Figures { status, moves, partitions })
 }
 
 async fn watch(
@@ -106,7 +106,7 @@ async fn watch(
                 None => return Ok(Exit::Done),
                 Some(Event::Key(key)) if quits(&key, &view) => return Ok(Exit::Done),
                 Some(Event::Key(key)) => {
-                    let rows = view.selection.apply(&figures.details.tasks, None).len().max(figures.status.nodes.len());
+                    let rows = view.selection.apply(&figures.status.tasks, None).len().max(figures.status.nodes.len());
                     view.press(key.code, rows);
                 }
                 Some(_) => {}
@@ -141,7 +141,7 @@ fn with_usage(field: &str, value: &str, usage: Usage) -> Value {
 }
 
 fn as_json(figures: &Figures, health: &str, selection: &Selection) -> Value {
-    let Figures { status, details, moves, partitions } = figures;
+    let Figures { status, moves, partitions } = figures;
     let now = status.traffic.last().copied().unwrap_or_default();
     let node = |node: &client::NodeStatus| {
         json!({
@@ -157,8 +157,8 @@ fn as_json(figures: &Figures, health: &str, selection: &Selection) -> Value {
     json!({
         "health": health, "reads": now.reads, "writes": now.writes, "p50_us": now.p50_us, "p99_us": now.p99_us,
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
-        "fronts": fronts(details).map(|front| with_usage("address", &front.address, front.usage())).collect::<Vec<_>>(),
-        "namespaces": selection.apply(&details.tasks, None).into_iter().map(tenant).collect::<Vec<_>>(),
+        "fronts": fronts(status).map(|front| with_usage("address", &front.address, front.usage())).collect::<Vec<_>>(),
+        "namespaces": selection.apply(&status.tasks, None).into_iter().map(tenant).collect::<Vec<_>>(),
         "top_partitions": partitions::as_json(partitions),
         "moves": { "underway": moves.underway.len(), "planned": moves.planned.len() },
     })

@@ -8,7 +8,7 @@ use crate::commands::inspection::leaders::role;
 use crate::commands::inspection::nodes::{duty_name, while_alive};
 use crate::commands::inspection::status::fronts;
 use bytesize::ByteSize;
-use client::{ClusterStatus, Move, Moves, NodeStatus, StatusDetails, TopPartitions};
+use client::{ClusterStatus, Move, Moves, NodeStatus, TopPartitions};
 use ratatui::backend::TestBackend;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Style, Stylize};
@@ -35,7 +35,6 @@ const FRONT_COLUMNS: u16 = 57;
 /// What the servers have said.
 pub(super) struct Figures {
     pub(super) status: ClusterStatus,
-    pub(super) details: StatusDetails,
     pub(super) moves: Moves,
     pub(super) partitions: TopPartitions,
 }
@@ -43,7 +42,6 @@ pub(super) struct Figures {
 #[derive(Clone, Copy)]
 pub(super) struct Page<'a> {
     pub(super) status: &'a ClusterStatus,
-    pub(super) details: &'a StatusDetails,
     pub(super) moves: &'a Moves,
     pub(super) partitions: &'a TopPartitions,
     pub(super) view: &'a View,
@@ -53,12 +51,12 @@ pub(super) struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    pub(super) fn new(Figures { status, details, moves, partitions }: &'a Figures, view: &'a View) -> Page<'a> {
-        Page { status, details, moves, partitions, view, failure: None, is_live: false }
+    pub(super) fn new(Figures { status, moves, partitions }: &'a Figures, view: &'a View) -> Page<'a> {
+        Page { status, moves, partitions, view, failure: None, is_live: false }
     }
 
     fn namespaces(self) -> Vec<Tenant<'a>> {
-        self.view.selection.apply(&self.details.tasks, Some(Order::State))
+        self.view.selection.apply(&self.status.tasks, Some(Order::State))
     }
 
     /// The page as text, large enough for all nodes and namespaces.
@@ -80,7 +78,7 @@ impl<'a> Page<'a> {
 
     /// The lines of the tables of nodes, fronts and namespaces.
     fn heights(self) -> [u16; 3] {
-        let rows = [self.status.nodes.len(), fronts(self.details).count(), self.namespaces().len()];
+        let rows = [self.status.nodes.len(), fronts(self.status).count(), self.namespaces().len()];
         rows.map(|rows| if rows == 0 { 0 } else { rows.min(20_000) as u16 + 2 })
     }
 
@@ -179,7 +177,7 @@ impl<'a> Page<'a> {
     }
 
     fn draw_fronts(self, frame: &mut Frame<'_>, area: Rect) {
-        let mut all: Vec<_> = fronts(self.details).map(|front| (front, front.usage())).collect();
+        let mut all: Vec<_> = fronts(self.status).map(|front| (front, front.usage())).collect();
         all.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.calls_per_minute()));
         let addresses = all.iter().map(|(front, _)| front.address.as_str());
         let addresses = shortened(addresses, area.width.saturating_sub(FRONT_COLUMNS).into());
@@ -307,8 +305,8 @@ mod tests {
     use types::{NodeId, PartitionId};
 
     fn figures() -> Figures {
-        let (details, moves, partitions) = Default::default();
-        Figures { status: status(), details, moves, partitions }
+        let (moves, partitions) = Default::default();
+        Figures { status: status(), moves, partitions }
     }
 
     /// Guards against a page whose figures are cut off in an ordinary terminal.
@@ -339,7 +337,7 @@ mod tests {
     fn screen(figures: &Figures, keys: &str) -> Vec<String> {
         let mut view = View::default();
         for key in keys.chars() {
-            view.press(if key == '\n' { KeyCode::Enter } else { KeyCode::Char(key) }, figures.details.tasks.len());
+            view.press(if key == '\n' { KeyCode::Enter } else { KeyCode::Char(key) }, figures.status.tasks.len());
         }
         let Ok(mut terminal) = Terminal::new(TestBackend::new(COLUMNS, LINES_MIN));
         let Ok(_) = terminal.draw(|frame| Page::new(figures, &view).draw(frame));
@@ -391,8 +389,8 @@ mod tests {
             ("unknown", Task::new(Task::NAMESPACE, "t5")),
         ];
         let mut figures = figures();
-        figures.details.tasks.extend(tenants.iter().map(|(_, task)| task.clone()));
-        figures.details.tasks.push(Task::new(Task::BACKUP, "t6"));
+        figures.status.tasks.extend(tenants.iter().map(|(_, task)| task.clone()));
+        figures.status.tasks.push(Task::new(Task::BACKUP, "t6"));
         let listed =
             |keys: &str| Vec::from_iter(screen(&figures, keys).into_iter().filter(|line| line.starts_with('t')));
         assert!(listed("").len() == tenants.len() && listed("")[0].starts_with("t4"), "{:#?}", listed(""));
@@ -415,7 +413,7 @@ mod tests {
             Task { usage: Some(usage), ..Task::new(Task::NAMESPACE, format!("customer-production-europe-{number:03}")) }
         };
         let mut figures = figures();
-        figures.details.tasks.extend((0..500).map(task));
+        figures.status.tasks.extend((0..500).map(task));
         let has = |line: &str, parts: [&str; 2]| parts.iter().all(|part| line.contains(part));
         let lines = screen(&figures, "");
         assert!(has(&lines[8], ["-077", "full"]) && has(&lines[9], ["-300", "throttled"]), "{lines:#?}");

@@ -54,14 +54,18 @@ struct Estimate {
 
 /// Prints the planned moves. With `if_done`, prints those that this order would cause.
 pub(crate) async fn run(globals: &GlobalFlags, admin: &Admin, if_done: Option<&Order>) -> Result<Exit, Failure> {
-    let (moves, outlook) = admin.outlook(if_done).await?;
+    let moves = match if_done {
+        Some(order) => admin.moves_after(order).await?,
+        None => admin.moves().await?,
+    };
+    let outlook = &moves.outlook;
     let plan = Plan::new(&moves, &admin.status().await?);
     let json = || {
         let mut json = plan.json();
-        json["outlook"] = outlook_json(&outlook);
+        json["outlook"] = outlook_json(outlook);
         json
     };
-    print(globals.output, || plan.text() + &outlook_text(&outlook), json, || vec![plan.moves.to_string()])
+    print(globals.output, || plan.text() + &outlook_text(outlook), json, || vec![plan.moves.to_string()])
 }
 
 /// What the moves gain and what they cost, as far as it changes.
@@ -270,23 +274,19 @@ pub(crate) mod tests {
             bytes: if id == 4 { 0 } else { 256 << 20 },
             epoch: Epoch(9),
             requests: 0,
+            sickness: None,
+            group: None,
+            verified_at_ms: None,
         };
         ClusterStatus {
             cluster: ClusterId(7),
             epoch: Epoch(9),
-            members: vec![],
             nodes: (1..=nodes).map(node).collect(),
             partition_count: 256,
             replication: 3,
             expected_nodes: 3,
             has_map: true,
-            without_quorum: vec![],
-            not_serving: vec![],
-            under_replicated: vec![],
-            catching_up: vec![],
-            verdict: client::Verdict::default(),
-            traffic: vec![],
-            alarms: vec![],
+            ..ClusterStatus::default()
         }
     }
 

@@ -5,7 +5,7 @@ use crate::connection::admin::Admin;
 use crate::connection::global_flags::GlobalFlags;
 use crate::terminal::output::{self, counted, print};
 use crate::terminal::waiting;
-use client::{Move, Moves, Outlook};
+use client::{Move, Moves};
 use daemon::{Exit, Failure};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
@@ -19,8 +19,8 @@ const ROWS_MAX: usize = 16;
 const BLOCKED_BELOW_BAR_MAX: usize = 5;
 
 pub(super) async fn run(globals: &GlobalFlags, admin: &Admin, watch: bool) -> Result<Exit, Failure> {
-    let (moves, outlook) = if watch { watch_until_complete(admin).await? } else { admin.outlook(None).await? };
-    let unfinished = &outlook.unfinished;
+    let moves = if watch { watch_until_complete(admin).await? } else { admin.moves().await? };
+    let unfinished = &moves.outlook.unfinished;
     let raw = || vec![state(&moves, unfinished).to_owned()];
     let exit = print(globals.output, || text(&moves, unfinished), || json(&moves, unfinished), raw)?;
     // A script that has waited for the end must not go on as if it had come.
@@ -28,7 +28,7 @@ pub(super) async fn run(globals: &GlobalFlags, admin: &Admin, watch: bool) -> Re
 }
 
 /// Also ends if nothing more can move before a dead node returns or is replaced.
-async fn watch_until_complete(admin: &Admin) -> Result<(Moves, Outlook), Failure> {
+async fn watch_until_complete(admin: &Admin) -> Result<Moves, Failure> {
     let style = ProgressStyle::with_template("{wide_bar} {msg}")
         .map_err(|error| Failure::bug(format!("the progress bar's template: {error}")))?;
     let bar = if waiting::take_terminal() { ProgressBar::new(1).with_style(style) } else { ProgressBar::hidden() };
@@ -37,10 +37,10 @@ async fn watch_until_complete(admin: &Admin) -> Result<(Moves, Outlook), Failure
     refresh.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         refresh.tick().await;
-        let (moves, outlook) = admin.outlook_with_retries().await?;
+        let moves = admin.moves_with_retries().await?;
         if moves.complete {
             bar.finish_and_clear();
-            return Ok((moves, outlook));
+            return Ok(moves);
         }
         let progress = meter.read(started.elapsed(), &moves);
         // Empty partitions have no bytes, so the bar counts partitions.
@@ -50,7 +50,7 @@ async fn watch_until_complete(admin: &Admin) -> Result<(Moves, Outlook), Failure
         };
         bar.set_length(total.max(1));
         bar.set_position(done);
-        bar.set_message(bar_text(&progress, &moves, &outlook.unfinished));
+        bar.set_message(bar_text(&progress, &moves, &moves.outlook.unfinished));
     }
 }
 

@@ -201,17 +201,17 @@ async fn follow_until_signal(archiver: &Archiver) -> Result<Exit, Failure> {
 }
 
 async fn forget(globals: &GlobalFlags, flags: &BackupFlags) -> Result<Exit, Failure> {
-    let (_, details) = Admin::new(globals, &flags.cluster)?.status_in_detail().await?;
+    let tasks = Admin::new(globals, &flags.cluster)?.status().await?.tasks;
     // The directory may be on another machine, where its path resolves differently. So the name also counts as it was typed.
     let typed_name = flags.target.display().to_string();
     let name = Target::name_of(&flags.target);
     let is_meant = |task: &&Task| task.kind == Task::BACKUP && (task.name == typed_name || task.name == name);
-    let Some(task) = details.tasks.iter().find(is_meant) else {
+    let Some(task) = tasks.iter().find(is_meant) else {
         let why = format!("the cluster knows no backup {name}; dhtctl status lists them");
         return Err(Failure::new(Exit::NotFound, why));
     };
     let reporter = Reporter::new(globals.leaders(&flags.cluster)?, Task::BACKUP, "");
-    reporter.leave(archive::forgetting(&details.tasks, &task.name)).await.map_err(to_failure)?;
+    reporter.leave(archive::forgetting(&tasks, &task.name)).await.map_err(to_failure)?;
     let text =
         format!("the cluster has forgotten {}; its objects stay, and a running archiver announces it again", task.name);
     output::print(globals.output, || text, || json!({ "forgotten": task.name }), Vec::new)

@@ -121,19 +121,13 @@ mod tests {
             obstacle_in(&ClusterStatus {
                 cluster: ClusterId(1),
                 epoch: Epoch(1),
-                members: Vec::new(),
-                nodes: Vec::new(),
                 partition_count: 16,
                 replication: 3,
                 expected_nodes: 4,
                 has_map,
                 without_quorum: without_quorum.to_vec(),
                 not_serving: not_serving.to_vec(),
-                under_replicated: Vec::new(),
-                catching_up: Vec::new(),
-                alarms: Vec::new(),
-                verdict: client::Verdict::default(),
-                traffic: Vec::new(),
+                ..ClusterStatus::default()
             })
         };
         let both = [PartitionId(1), PartitionId(2)];
