@@ -26,7 +26,7 @@
 //! | `control` | the session with the viewleader: views, users and certificates down, heartbeats and reports up |
 //! | `store` | the data directory, the write-ahead log, and the engine's threads |
 //! | `messaging` | what these parts send each other |
-//! | `watches` | the streams of watches, and how shards feed them |
+//! | `watches` | the streams of watches, and how shards send them changes |
 //! | `basics` | settings, identity, clocks, errors and metrics |
 //!
 //! # The path of a write

@@ -8,7 +8,7 @@ use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::{AcceptedNode, Admission};
 use crate::routing::heavy_keys::HeavyKeys;
 use crate::routing::{sizes, top_partitions};
-use crate::watches::{FeedInput, WatchHost, WatchStream};
+use crate::watches::{SingleWatchStream, WatchHost, WatchInput, WatchStream};
 use daemon::connections::ConnectionHandle;
 use daemon::gate::Principal;
 use futures::Stream;
@@ -45,15 +45,15 @@ impl WatchHost for AcceptedNode {
         self.view.borrow().clone()
     }
 
-    async fn send(&self, input: FeedInput) {
-        self.shards.feed(input).await;
+    async fn send(&self, input: WatchInput) {
+        self.shards.send_watch_input(input).await;
     }
 }
 
 #[tonic::async_trait]
 impl Kv for KvService {
     type StreamStream = Answers;
-    type WatchStream = WatchStream<AcceptedNode>;
+    type WatchStream = SingleWatchStream<AcceptedNode>;
     type WatchManyStream = WatchStream<AcceptedNode>;
 
     async fn stream(&self, request: Request<Streaming<v1::RequestBatch>>) -> Result<Response<Answers>, Status> {
@@ -81,7 +81,7 @@ impl Kv for KvService {
         request: Request<Streaming<v1::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (node, principal) = (self.running_node()?, Principal::of(&request)?);
-        Ok(Response::new(WatchStream::single(node, principal, request.into_inner()).await?))
+        Ok(Response::new(SingleWatchStream::start(node, principal, request.into_inner()).await?))
     }
 
     async fn watch_many(
@@ -89,7 +89,7 @@ impl Kv for KvService {
         request: Request<Streaming<v1::WatchOrder>>,
     ) -> Result<Response<Self::WatchManyStream>, Status> {
         let (node, principal) = (self.running_node()?, Principal::of(&request)?);
-        Ok(Response::new(WatchStream::shared(node, principal, request.into_inner())))
+        Ok(Response::new(WatchStream::start(node, principal, request.into_inner())))
     }
 
     async fn call(&self, request: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {

@@ -4,7 +4,7 @@ use crate::messaging::apply_scope::ApplyScope;
 use crate::messaging::client_request::ClientRequest;
 use crate::messaging::outbox::client::ClientOutbox;
 use crate::messaging::reply_to::ReplyTo;
-use crate::watches::FeedInput;
+use crate::watches::WatchInput;
 use dispatcher::ResponseSlot;
 use engine::Keyspace;
 use replcore::{Event, Message, PersistIndex, TransactionMessage};
@@ -65,7 +65,7 @@ pub(crate) enum ShardInput {
     /// Asks for the transactions whose writes readers are waiting for.
     HidingAttempts(oneshot::Sender<Vec<AttemptId>>),
     /// From a stream of watches.
-    Watch(FeedInput),
+    Watch(WatchInput),
     /// Answer the pending requests, then end.
     Stop,
 }
@@ -107,7 +107,7 @@ pub(crate) enum Completion {
     /// The records for some waiting requests are in memory.
     Prefetched,
     /// Some watchers were given a piece of the log, and there is more for them.
-    CatchUpWatchers,
+    CatchUpWatches,
 }
 
 /// One partition's part of a submission to the write-ahead log.
@@ -204,14 +204,14 @@ impl Shards {
     }
 
     /// Gives each shard its own subscriptions, and all shards any other input.
-    pub(crate) async fn feed(&self, input: FeedInput) {
-        let FeedInput::Subscribe(watcher, subscriptions) = input else {
+    pub(crate) async fn send_watch_input(&self, input: WatchInput) {
+        let WatchInput::Subscribe(watch, subscriptions) = input else {
             return self.broadcast(|| ShardInput::Watch(input.clone())).await;
         };
         let mut by_shard: BTreeMap<usize, Vec<_>> = BTreeMap::new();
         subscriptions.into_iter().for_each(|it| by_shard.entry(self.index_of(it.partition)).or_default().push(it));
         for (index, subscriptions) in by_shard {
-            self.at(index).send(ShardInput::Watch(FeedInput::Subscribe(watcher.clone(), subscriptions))).await;
+            self.at(index).send(ShardInput::Watch(WatchInput::Subscribe(watch.clone(), subscriptions))).await;
         }
     }
 

@@ -82,7 +82,7 @@ impl Shard {
         }
         self.context.reports.serving.set_term(partition, term.zip(Some(followers)), std::time::Instant::now());
         if term.is_none() {
-            self.feeds.end(partition, ErrorCode::NotPrimary);
+            self.watches.end(partition, ErrorCode::NotPrimary);
             self.expiry.timers.end(slot);
         }
     }
@@ -103,13 +103,13 @@ impl Shard {
         }
         let agreed_ms = &|| self.context.clock.agreed_ms();
         let reader = LogReader { agreed_ms, offset: self.context.session_state.version_offset() };
-        self.feeds.catch_up(reader, |partition| match self.replicas.get(self.context.slot_of(partition)) {
+        self.watches.catch_up(reader, |partition| match self.replicas.get(self.context.slot_of(partition)) {
             _ if self.requests.is_stopping() => Err(ErrorCode::ShuttingDown),
             hosted => hosted.map(|hosted| &hosted.replica).ok_or(ErrorCode::NotPrimary),
         });
-        if self.feeds.wants_to_wake() {
+        if self.watches.wants_to_wake() {
             // This shard holds the receiver.
-            let _sent = self.completions.send(Completion::CatchUpWatchers);
+            let _sent = self.completions.send(Completion::CatchUpWatches);
         }
         self.output.bytes = 0;
         if self.has_failed() {
@@ -141,12 +141,12 @@ impl Shard {
         self.answer_trimming();
     }
 
-    /// Updates the shard's bookkeeping for a replica after its flush, and sends new changes to its watchers.
+    /// Updates the shard's bookkeeping for a replica after its flush, and sends new changes to its watches.
     fn settle(&mut self, slot: usize) {
         let Some(hosted) = self.replicas.get_mut(slot) else { return };
         let agreed_ms = &|| self.context.clock.agreed_ms();
         let reader = LogReader { agreed_ms, offset: self.context.session_state.version_offset() };
-        self.feeds.feed(&hosted.replica, reader);
+        self.watches.send_committed(&hosted.replica, reader);
         self.catch_up.on_flushed(slot, &hosted.replica);
         self.ticker.add_if_needed(slot, hosted);
         // The viewleader waits for a learner to catch up, so this is reported at once. Other changes are reported with the ticks,

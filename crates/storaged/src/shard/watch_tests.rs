@@ -3,9 +3,9 @@
 use super::test_bench::{Bench, get};
 use super::tests::put;
 use crate::messaging::shard_inbox::{ShardInput, Shards};
-use crate::watches::{FeedInput, WatchHost, WatchStream};
+use crate::watches::{SingleWatchStream, WatchHost, WatchInput, WatchStream};
 use daemon::gate::{AuditLog, Gate, Principal};
-use futures::{FutureExt, StreamExt, stream};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use replcore::Answer;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -24,8 +24,8 @@ impl WatchHost for Host {
         Arc::new(View::new(ClusterId(1), PartitionCount::new(4).unwrap(), 1))
     }
 
-    async fn send(&self, input: FeedInput) {
-        self.0.feed(input).await;
+    async fn send(&self, input: WatchInput) {
+        self.0.send_watch_input(input).await;
     }
 }
 
@@ -40,15 +40,19 @@ fn request(filter: Filter, partition: u32) -> v1::WatchRequest {
     v1::WatchRequest { filter: Some(filter), subscriptions, ..Default::default() }
 }
 
-async fn single(bench: &Bench, filter: Filter, partition: u32) -> WatchStream<Host> {
+async fn single(bench: &Bench, filter: Filter, partition: u32) -> SingleWatchStream<Host> {
     let ((host, principal), requests) = (host(bench), stream::iter([Ok(request(filter, partition))]));
-    let mut stream = WatchStream::single(host, principal, requests.chain(stream::pending())).await.unwrap();
+    let mut stream = SingleWatchStream::start(host, principal, requests.chain(stream::pending())).await.unwrap();
     assert_eq!(parts(&mut stream).await[0].through, 1, "the term's own entry");
     stream
 }
 
+trait Batches: Stream<Item = Result<v1::WatchBatch, tonic::Status>> + Unpin {}
+impl Batches for WatchStream<Host> {}
+impl Batches for SingleWatchStream<Host> {}
+
 /// The next batch that has any.
-async fn parts(stream: &mut WatchStream<Host>) -> Vec<v1::WatchPart> {
+async fn parts(stream: &mut impl Batches) -> Vec<v1::WatchPart> {
     loop {
         let parts = stream.next().await.unwrap().unwrap().parts;
         if !parts.is_empty() {
@@ -57,7 +61,7 @@ async fn parts(stream: &mut WatchStream<Host>) -> Vec<v1::WatchPart> {
     }
 }
 
-async fn changes(stream: &mut WatchStream<Host>) -> Vec<v1::WatchedChange> {
+async fn changes(stream: &mut impl Batches) -> Vec<v1::WatchedChange> {
     parts(stream).await.into_iter().flat_map(|part| part.changes).collect()
 }
 
@@ -102,7 +106,7 @@ async fn a_shared_stream_pauses_only_the_watch_that_is_not_read() {
     const QUICK: u64 = 2;
     let bench = Bench::serving().await;
     let ((host, principal), (orders, queue)) = (host(&bench), mpsc::unbounded_channel());
-    let mut stream = WatchStream::shared(host, principal, UnboundedReceiverStream::new(queue));
+    let mut stream = WatchStream::start(host, principal, UnboundedReceiverStream::new(queue));
     let order = |watch, order| orders.send(Ok(v1::WatchOrder { watch, order: Some(order) })).unwrap();
     let filters = ["", "k"].into_iter().chain(["idle"; 98]).map(|prefix| Filter::Prefix(prefix.into()));
     (1..).zip(filters).for_each(|(watch, filter)| order(watch, Order::Subscribe(request(filter, 2))));

@@ -35,7 +35,7 @@ use crate::store::engine_threads::prefetcher::Prefetcher;
 use crate::store::engine_threads::scan_reader::ScanReader;
 use crate::store::engine_threads::snapshot_reader::SnapshotReader;
 use crate::store::memory_account::MemoryAccount;
-use crate::watches::WatchFeeds;
+use crate::watches::ShardWatches;
 use engine::Engine;
 use replcore::{Effect, Event, Replica, Settings};
 use std::pin::pin;
@@ -115,7 +115,7 @@ pub(crate) struct Shard {
     pub(super) checkpoints: Checkpoints,
     pub(super) expiry: Expiry,
     pub(super) ticker: Ticker,
-    pub(super) feeds: WatchFeeds,
+    pub(super) watches: ShardWatches,
     pub(super) catch_up: CatchUp,
     pub(super) disk: DiskRoom,
     pub(super) memory: ShardMemory,
@@ -140,7 +140,7 @@ impl Shard {
             checkpoints: Checkpoints::new(context.unapplied_bytes_max),
             expiry: Expiry::new(ExpiryTimers::new(timer_bytes, context.data_dir.clone())),
             ticker: Ticker::default(),
-            feeds: WatchFeeds::default(),
+            watches: ShardWatches::default(),
             catch_up: CatchUp::default(),
             disk: DiskRoom::new(context.identity.node, context.disk_space.clone()),
             memory: ShardMemory::new(context.memory.clone(), context.count),
@@ -276,9 +276,9 @@ impl Shard {
             ShardInput::HidingAttempts(answer) => {
                 let _gone = answer.send(self.replicas.iter().flat_map(|it| it.replica.hiding_attempts()).collect());
             }
-            ShardInput::Watch(input) => self.feeds.on_input(input),
+            ShardInput::Watch(input) => self.watches.on_input(input),
             ShardInput::Stop => {
-                self.feeds.end_all(ErrorCode::ShuttingDown);
+                self.watches.end_all(ErrorCode::ShuttingDown);
                 self.requests.stop(self.now);
             }
         }
@@ -300,7 +300,7 @@ impl Shard {
             }
             // The completion only wakes the shard. Each burst checks the requests that wait for the disk.
             Completion::Prefetched => {}
-            Completion::CatchUpWatchers => self.feeds.woken(),
+            Completion::CatchUpWatches => self.watches.woken(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Finds the watches of a key: those of the key itself, and of each of its prefixes.
 
-use super::watcher::Filter;
+use super::filter::Filter;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

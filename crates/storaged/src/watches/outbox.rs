@@ -9,7 +9,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use tokio::sync::Notify;
-use types::limits::PARTITIONS_MAX;
 use wire::v1;
 use wire::v1::watch_part::End;
 use wire::watches::window_bytes;
@@ -18,14 +17,10 @@ use wire::watches::window_bytes;
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 /// A batch ends once it has this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
-/// Limit on the open subscriptions of a stream that is not shared. Only a faulty client has more.
-const SUBSCRIPTIONS_MAX: usize = 2 * PARTITIONS_MAX as usize;
 
 #[derive(Debug)]
 pub(super) struct Outbox {
     pub(super) id: u64,
-    /// It carries any number of watches.
-    pub(super) is_shared: bool,
     state: Mutex<State>,
     writer: AtomicWaker,
     room: Notify,
@@ -38,17 +33,12 @@ struct State {
     /// The bytes of the batch that the transport is sending.
     sending_bytes: usize,
     memory: Held,
-    /// Subscriptions that have not ended.
-    subscriptions: usize,
     /// Something was refused because the queue was full, such as a part of these watches.
     refused: bool,
     refused_watches: BTreeSet<u64>,
     /// The next batch is sent even if it is empty.
     show_alive: bool,
-    /// No more parts come.
-    finished: bool,
-    /// The client takes no more parts.
-    gone: bool,
+    closed: bool,
 }
 
 impl State {
@@ -62,21 +52,13 @@ impl State {
 }
 
 impl Outbox {
-    pub(super) fn new(id: u64, is_shared: bool) -> Outbox {
-        Outbox { id, is_shared, state: Mutex::default(), writer: AtomicWaker::new(), room: Notify::new() }
+    pub(super) fn new(id: u64) -> Outbox {
+        Outbox { id, state: Mutex::default(), writer: AtomicWaker::new(), room: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing that runs under the lock leaves the state half-changed.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Counts new subscriptions. Returns false if the client has too many.
-    #[must_use]
-    pub(super) fn begin(&self, count: usize) -> bool {
-        let mut state = self.lock();
-        state.subscriptions += count;
-        state.subscriptions <= SUBSCRIPTIONS_MAX
     }
 
     /// Whether the client may subscribe to more now. If not, [`Outbox::has_room`] waits until it may.
@@ -109,10 +91,9 @@ impl Outbox {
     }
 
     fn add(&self, mut state: MutexGuard<'_, State>, part: v1::WatchPart, bytes: usize) {
-        if state.gone {
+        if state.closed {
             return;
         }
-        state.subscriptions = state.subscriptions.saturating_sub(usize::from(part.end.is_some()));
         state.bytes += bytes;
         state.count_memory();
         state.parts.push_back(part);
@@ -126,23 +107,18 @@ impl Outbox {
         self.writer.wake();
     }
 
-    /// No more parts come.
-    pub(super) fn finish(&self) {
-        self.lock().finished = true;
+    /// Ends the stream, and drops the parts that wait.
+    pub(super) fn close(&self) {
+        *self.lock() = State { closed: true, ..State::default() };
         self.writer.wake();
-    }
-
-    /// The client takes no more parts.
-    pub(super) fn client_gone(&self) {
-        *self.lock() = State { gone: true, ..State::default() };
         self.room.notify_one();
     }
 
-    pub(super) fn is_gone(&self) -> bool {
-        self.lock().gone
+    pub(super) fn is_closed(&self) -> bool {
+        self.lock().closed
     }
 
-    /// Waits until the queue takes parts again after it has refused one, or until the client has gone. Returns the watches that
+    /// Waits until the queue takes parts again after it has refused one, or until it is closed. Returns the watches that
     /// were refused. Safe to cancel.
     pub(super) async fn has_room(&self) -> BTreeSet<u64> {
         self.room.notified().await;
@@ -158,7 +134,7 @@ impl Outbox {
         state.sending_bytes = 0;
         state.count_memory();
         if !std::mem::take(&mut state.show_alive) && state.parts.is_empty() {
-            return if state.gone || state.finished { Poll::Ready(None) } else { Poll::Pending };
+            return if state.closed { Poll::Ready(None) } else { Poll::Pending };
         }
         let mut batch = Vec::new();
         while state.sending_bytes < BATCH_BYTES
@@ -203,7 +179,7 @@ mod tests {
     /// never told that there is room again.
     #[tokio::test]
     async fn a_full_queue_refuses_until_it_was_read() {
-        let outbox = Outbox::new(1, false);
+        let outbox = Outbox::new(1);
         let mut pushed = 0;
         while outbox.offer(part(pushed, 100 << 10), Some(7), || ()) {
             pushed += 1;
@@ -218,7 +194,7 @@ mod tests {
         assert_eq!(outbox.has_room().await, [7].into());
         assert!(taken.iter().take(pushed as usize).map(|part| part.through).eq(0..pushed), "in order");
         assert!(outbox.offer(part(0, 1), None, || ()));
-        outbox.client_gone();
+        outbox.close();
         outbox.push(part(0, 1));
         assert_eq!(poll_fn(|context| outbox.poll_parts(context)).await, None);
     }
@@ -226,7 +202,7 @@ mod tests {
     /// Guards against a client that fills the node's memory by watching partitions that don't exist: even a full queue takes refusals.
     #[tokio::test]
     async fn a_client_that_does_not_read_refusals_can_not_subscribe() {
-        let outbox = Outbox::new(1, false);
+        let outbox = Outbox::new(1);
         let mut refused = 0;
         while outbox.takes_subscriptions() {
             outbox.push(end());
@@ -237,6 +213,5 @@ mod tests {
             assert!(poll_fn(|context| outbox.poll_parts(context)).await.is_some());
         }
         assert!(outbox.takes_subscriptions());
-        assert!(outbox.begin(SUBSCRIPTIONS_MAX) && !outbox.begin(1));
     }
 }

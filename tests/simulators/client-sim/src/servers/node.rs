@@ -16,7 +16,7 @@ use replcore::{
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use storaged::watches::{FeedInput, LogReader, WatchFeeds, WatchHost};
+use storaged::watches::{LogReader, ShardWatches, WatchHost, WatchInput};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use types::{
@@ -66,7 +66,7 @@ pub(super) struct Inner {
     replicas: Vec<Replica>,
     waiting: BTreeMap<RequestHandle, Waiting>,
     last_handle: u64,
-    feeds: WatchFeeds,
+    watches: ShardWatches,
     /// For the session.
     pub(super) reports: Vec<Report>,
     pub(super) grant_questions: GrantQuestions,
@@ -245,7 +245,11 @@ impl Node {
             replica.step(Event::Flush, &NothingApplied, &mut effects);
             events.extend(effects.into_iter().filter_map(|effect| self.carry_out(inner, partition, effect)));
         }
-        inner.replicas.get(partition.0 as usize).into_iter().for_each(|replica| inner.feeds.feed(replica, LOG_READER));
+        inner
+            .replicas
+            .get(partition.0 as usize)
+            .into_iter()
+            .for_each(|replica| inner.watches.send_committed(replica, LOG_READER));
     }
 
     /// Returns the event that answers the effect at once.
@@ -275,7 +279,7 @@ impl Node {
             Effect::Serving { term } => {
                 inner.serving.insert(partition, term.unwrap_or_default().0);
                 if term.is_none() {
-                    inner.feeds.end(of, ErrorCode::NotPrimary);
+                    inner.watches.end(of, ErrorCode::NotPrimary);
                 }
             }
             Effect::ReportActivated { term } => {
@@ -309,12 +313,12 @@ impl WatchHost for Node {
         Node::view(self)
     }
 
-    async fn send(&self, input: FeedInput) {
-        let Inner { feeds, replicas, .. } = &mut *locked(&self.inner);
-        feeds.on_input(input);
-        while feeds.wants_to_wake() {
-            feeds.woken();
-            feeds.catch_up(LOG_READER, |partition| replicas.get(partition.0 as usize).ok_or(ErrorCode::Unavailable));
+    async fn send(&self, input: WatchInput) {
+        let Inner { watches, replicas, .. } = &mut *locked(&self.inner);
+        watches.on_input(input);
+        while watches.wants_to_wake() {
+            watches.woken();
+            watches.catch_up(LOG_READER, |partition| replicas.get(partition.0 as usize).ok_or(ErrorCode::Unavailable));
         }
     }
 }

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use std::sync::Arc;
 use storaged::KnownView;
-use storaged::watches::WatchStream;
+use storaged::watches::{SingleWatchStream, WatchStream};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -47,7 +47,7 @@ struct Keys(Arc<Node>);
 #[tonic::async_trait]
 impl Kv for Keys {
     type StreamStream = Replies<v1::ResponseBatch>;
-    type WatchStream = WatchStream<Node>;
+    type WatchStream = SingleWatchStream<Node>;
     type WatchManyStream = WatchStream<Node>;
 
     async fn stream(&self, call: Request<Streaming<v1::RequestBatch>>) -> Result<Response<Self::StreamStream>, Status> {
@@ -75,14 +75,14 @@ impl Kv for Keys {
     }
 
     async fn watch(&self, call: Request<Streaming<v1::WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
-        Ok(Response::new(WatchStream::single(self.0.clone(), Principal::of(&call)?, call.into_inner()).await?))
+        Ok(Response::new(SingleWatchStream::start(self.0.clone(), Principal::of(&call)?, call.into_inner()).await?))
     }
 
     async fn watch_many(
         &self,
         call: Request<Streaming<v1::WatchOrder>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        Ok(Response::new(WatchStream::shared(self.0.clone(), Principal::of(&call)?, call.into_inner())))
+    ) -> Result<Response<Self::WatchManyStream>, Status> {
+        Ok(Response::new(WatchStream::start(self.0.clone(), Principal::of(&call)?, call.into_inner())))
     }
 
     async fn call(&self, _: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {

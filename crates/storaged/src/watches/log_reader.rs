@@ -1,0 +1,24 @@
+//! Reads logs as clients see them: with their versions, and with what is left of each TTL by the agreed time.
+
+use replcore::{CommittedChanges, FeedError, Replica, VersionOffset};
+use types::Seq;
+
+/// The most bytes of a log that are read at a time.
+const READ_BYTES: usize = 256 << 10;
+
+#[derive(Clone, Copy)]
+pub struct LogReader<'a> {
+    pub agreed_ms: &'a dyn Fn() -> u64,
+    pub offset: VersionOffset,
+}
+
+impl LogReader<'_> {
+    /// The next piece of the replica's log.
+    pub(super) fn read(self, replica: &Replica, after: Seq) -> Result<CommittedChanges, FeedError> {
+        let mut piece = self.offset.committed_after(replica, after, READ_BYTES)?;
+        for lifetime in piece.changes.iter_mut().filter_map(|change| change.lifetime.as_mut()) {
+            *lifetime = lifetime.left_at((self.agreed_ms)());
+        }
+        Ok(piece)
+    }
+}
