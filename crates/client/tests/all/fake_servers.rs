@@ -248,7 +248,7 @@ pub(crate) struct StorageNode {
     /// What its receipts say. At first it sends none.
     pub(crate) receipt: Arc<Mutex<Option<v1::Receipt>>>,
     pub(crate) arrivals: mpsc::UnboundedReceiver<v1::Request>,
-    pub(crate) subscriptions: mpsc::UnboundedReceiver<v1::Subscription>,
+    pub(crate) subscriptions: mpsc::UnboundedReceiver<Subscribed>,
 }
 
 impl StorageNode {
@@ -305,7 +305,59 @@ struct FakeNode {
     script: Script,
     batches: Arc<Mutex<Vec<v1::RequestBatch>>>,
     arrived: mpsc::UnboundedSender<v1::Request>,
-    subscribed: mpsc::UnboundedSender<v1::Subscription>,
+    subscribed: mpsc::UnboundedSender<Subscribed>,
+}
+
+/// A subscription that a node was asked for.
+pub(crate) struct Subscribed {
+    pub(crate) partition: u32,
+    pub(crate) after: u64,
+    /// It came through `Kv/WatchMany`.
+    pub(crate) is_shared: bool,
+    pub(crate) is_essential: bool,
+}
+
+impl FakeNode {
+    /// Reports its position without a pause, and never that it is no longer the primary. Each request comes with the number of its
+    /// watch, which is 0 for `Kv/Watch`.
+    fn serve_watches(
+        &self,
+        mut requests: impl Stream<Item = (u64, v1::WatchRequest)> + Send + Unpin + 'static,
+    ) -> Boxed<v1::WatchBatch> {
+        let (batches, outbound) = mpsc::channel(4);
+        let (epoch, subscribed) = (self.epoch, self.subscribed.clone());
+        // A node that refuses any request refuses subscriptions too.
+        let end = match (self.script)(&v1::Request::default()) {
+            Act::Answer(v1::Response { result: Some(v1::response::Result::Error(error)), .. }) => {
+                Some(v1::watch_part::End::Error(error))
+            }
+            _ => None,
+        };
+        tokio::spawn(async move {
+            let mut parts = Vec::new();
+            loop {
+                tokio::select! {
+                    request = requests.next() => {
+                        let Some((watch, request)) = request else { return };
+                        for v1::Subscription { number: subscription, partition, after, .. } in request.subscriptions {
+                            let (is_shared, is_essential) = (watch != 0, request.essential);
+                            subscribed.send(Subscribed { partition, after, is_shared, is_essential }).ok();
+                            let (through, end) = (after, end.clone());
+                            let part = v1::WatchPart { watch, subscription, partition, after, through, end, ..Default::default() };
+                            parts = vec![part; REPETITIONS];
+                        }
+                    }
+                    room = batches.reserve(), if !parts.is_empty() => {
+                        let Ok(room) = room else { return };
+                        room.send(Ok(v1::WatchBatch { epoch, parts: parts.clone() }));
+                        // The client never stops reading a shared stream, so only the node can limit what waits there.
+                        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+                    }
+                }
+            }
+        });
+        Box::pin(ReceiverStream::new(outbound))
+    }
 }
 
 #[tonic::async_trait]
@@ -362,46 +414,23 @@ impl v1::kv_server::Kv for FakeNode {
         Err(Status::unimplemented("only backups need it"))
     }
 
-    /// Reports its position without a pause, and never that it is no longer the primary.
-    async fn watch_many(&self, _: Request<Streaming<v1::WatchOrder>>) -> Result<Response<Self::WatchStream>, Status> {
-        Err(Status::unimplemented("this node watches like one of version 0.6"))
+    async fn watch_many(
+        &self,
+        request: Request<Streaming<v1::WatchOrder>>,
+    ) -> Result<Response<Boxed<v1::WatchBatch>>, Status> {
+        let requests = request.into_inner().map_while(Result::ok).filter_map(|order| match order.order {
+            Some(v1::watch_order::Order::Subscribe(request)) => Some((order.watch, request)),
+            _ => None,
+        });
+        Ok(Response::new(self.serve_watches(requests)))
     }
 
     async fn watch(
         &self,
         request: Request<Streaming<v1::WatchRequest>>,
     ) -> Result<Response<Boxed<v1::WatchBatch>>, Status> {
-        let mut inbound = request.into_inner();
-        let (batches, outbound) = mpsc::channel(4);
-        let (epoch, subscribed) = (self.epoch, self.subscribed.clone());
-        // A node that refuses any request refuses subscriptions too.
-        let end = match (self.script)(&v1::Request::default()) {
-            Act::Answer(v1::Response { result: Some(v1::response::Result::Error(error)), .. }) => {
-                Some(v1::watch_part::End::Error(error))
-            }
-            _ => None,
-        };
-        tokio::spawn(async move {
-            let mut parts = Vec::new();
-            loop {
-                tokio::select! {
-                    request = inbound.message() => {
-                        let Ok(Some(request)) = request else { return };
-                        for asked in request.subscriptions {
-                            subscribed.send(asked).ok();
-                            let v1::Subscription { number: subscription, partition, after, .. } = asked;
-                            let part = v1::WatchPart { subscription, partition, after, through: after, end: end.clone(), ..Default::default() };
-                            parts.extend(vec![part; REPETITIONS]);
-                        }
-                    }
-                    room = batches.reserve(), if !parts.is_empty() => {
-                        let Ok(room) = room else { return };
-                        room.send(Ok(v1::WatchBatch { epoch, parts: parts.clone() }));
-                    }
-                }
-            }
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(outbound))))
+        let requests = request.into_inner().map_while(Result::ok).map(|request| (0, request));
+        Ok(Response::new(self.serve_watches(requests)))
     }
 
     async fn call(&self, _: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {

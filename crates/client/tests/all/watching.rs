@@ -4,7 +4,7 @@ use crate::fake_servers::{Act, refused, storage_node, view, viewleader};
 use client::{Client, Cursor, Options, WatchFrom, WatchTarget};
 use std::time::Duration;
 use tokio::sync::watch;
-use types::{ErrorCode, PartitionId, Seq};
+use types::{ErrorCode, PartitionId, ProtocolLevel, Seq};
 
 /// How often the view changes while a node sends without a pause.
 const VIEW_CHANGES: u64 = 20;
@@ -52,4 +52,28 @@ async fn a_watch_finds_the_primary_of_a_cluster_that_is_behind_its_view() {
     let _watch = client.watch(WatchTarget::Prefix("".into()), WatchFrom::After(cursor)).unwrap();
     let subscribed = tokio::time::timeout(TIMEOUT, primary.subscriptions.recv()).await;
     assert_eq!(subscribed.expect("no subscription at the primary").unwrap().after, 5);
+}
+
+/// Guards against a backup that finds no room at a node whose memory is full of other watches. Below protocol level 0.8, only
+/// `Kv/Watch` gets the reserve.
+#[tokio::test]
+async fn a_backup_claims_the_reserve_in_a_way_that_all_nodes_understand() {
+    for (level, is_shared) in [(ProtocolLevel::V0_7, false), (ProtocolLevel::V0_8, true)] {
+        let mut node = storage_node(1, |_| Act::Silence);
+        let mut view = view(1, &[(1, node.address())]);
+        view.level = level;
+        let (views, _) = watch::channel(view);
+        let leader = viewleader(&views);
+        let options = Options { timeout: TIMEOUT };
+        let client = Client::connect(std::slice::from_ref(&leader.address), options).await.unwrap();
+        let cursor = Cursor::at([(PartitionId(0), Seq(5))]);
+        let mut next_subscription = async || {
+            let subscribed = tokio::time::timeout(TIMEOUT, node.subscriptions.recv()).await.unwrap().unwrap();
+            (subscribed.is_shared, subscribed.is_essential)
+        };
+        let _backup = client.watch_for_backup(cursor.clone()).unwrap();
+        assert_eq!(next_subscription().await, (is_shared, true), "{level}");
+        let _ordinary = client.watch(WatchTarget::Prefix("".into()), WatchFrom::After(cursor)).unwrap();
+        assert_eq!(next_subscription().await, (true, false), "{level}");
+    }
 }

@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
-use types::PartitionId;
+use types::{PartitionId, View};
 
 /// A failover takes less, and is no absence.
-pub(super) const ABSENT_AFTER: Duration = Duration::from_secs(1);
+const ABSENT_AFTER: Duration = Duration::from_secs(1);
 const CONFIRM_EVERY: Duration = Duration::from_secs(1);
 
 /// Since when a partition is away, and which.
@@ -40,10 +40,8 @@ pub(super) async fn confirm(client: Client, partitions: Vec<PartitionId>, absenc
     let publish =
         |absence| absences.send_if_modified(|all| std::mem::replace(&mut all.unconfirmed, absence) != absence);
     for round in 0.. {
-        let (began, view) = (Instant::now(), client.view());
-        let in_turn = partitions.iter().cycle().skip(round % partitions.len()).take(partitions.len());
-        let by_primary: BTreeMap<_, _> = in_turn.map(|id| (view.primary(*id).map(|node| node.id), *id)).collect();
-        let mut open: Vec<PartitionId> = by_primary.into_values().collect();
+        let began = Instant::now();
+        let mut open = one_for_each_primary(&partitions, round, &client.view());
         let read = async |id| {
             let _denied = initial_values::insist(|| initial_values::current_position(&client, id)).await;
             id
@@ -63,6 +61,16 @@ pub(super) async fn confirm(client: Client, partitions: Vec<PartitionId>, absenc
         publish(None);
         sleep(CONFIRM_EVERY).await;
     }
+}
+
+/// Chooses other partitions in each round.
+fn one_for_each_primary(partitions: &[PartitionId], round: usize, view: &View) -> Vec<PartitionId> {
+    let (earlier, later) = partitions.split_at(round % partitions.len());
+    let mut by_primary = BTreeMap::new();
+    for &id in later.iter().chain(earlier) {
+        by_primary.insert(view.primary(id).map(|node| node.id), id);
+    }
+    by_primary.into_values().collect()
 }
 
 /// The partitions whose subscriptions have failed.
@@ -91,10 +99,9 @@ impl Failures {
         self.0.entry(partition).or_insert(Failure { first: now, last: now, is_behind: true }).is_behind = true;
     }
 
-    /// A subscription works if it is live. A stream that isn't shared doesn't tell that, but it refuses a subscription at once. So
-    /// one that has lasted for a while works there.
-    pub(super) fn retain(&mut self, works: impl Fn(PartitionId) -> bool) {
-        self.0.retain(|partition, _| !works(*partition));
+    /// Forgets the failures of the partitions that are live again.
+    pub(super) fn forget(&mut self, is_live: impl Fn(PartitionId) -> bool) {
+        self.0.retain(|partition, _| !is_live(*partition));
     }
 
     pub(super) fn longest(&self) -> Option<Absence> {

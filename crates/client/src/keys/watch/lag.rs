@@ -11,6 +11,14 @@ use types::PartitionId;
 /// A watch is not current if it may lack a change for this long.
 pub(super) const OUTDATED_AFTER: Duration = Duration::from_secs(3);
 
+/// Without a time, it sleeps for ever.
+pub(super) async fn sleep_until_some(time: Option<Instant>) {
+    match time {
+        Some(time) => tokio::time::sleep_until(time).await,
+        None => std::future::pending().await,
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Lag {
     not_live: BTreeMap<PartitionId, Instant>,

@@ -1,10 +1,11 @@
 //! What a watch knows about its partitions. A client may have thousands of watches, so this is kept small.
 
 use super::cursor::LogPosition;
-use super::initial_values::InitialPages;
+use super::initial_values::{InitialPages, StartPosition};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{BootId, Configuration, NodeId, PartitionId, Seq};
+use wire::v1;
 
 /// The pauses before a partition is subscribed again.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -23,7 +24,7 @@ pub(super) struct Partition {
     pub(super) subscription: Option<Subscription>,
     pub(super) was_started: bool,
     /// A node has accepted one of its subscriptions.
-    pub(super) was_fed: bool,
+    pub(super) was_accepted: bool,
     /// How many subscriptions have ended since the partition has reported something.
     pub(super) failures: u8,
     /// How many replicas to skip in the search for the primary.
@@ -47,12 +48,72 @@ pub(super) struct Subscription {
     /// The connection's number.
     pub(super) connection: u64,
     pub(super) number: u64,
-    pub(super) since: Instant,
     /// P77 (shared watch streams): the stream's positions count for it.
     pub(super) is_live: bool,
 }
 
+impl Subscription {
+    pub(super) fn is_live_at(self, connection: u64) -> bool {
+        self.is_live && self.connection == connection
+    }
+}
+
+/// How a part from a node relates to the partition's cursor.
+pub(super) enum Fit {
+    Next,
+    OfEndedSubscription,
+    GapOrRepetition,
+}
+
 impl Partition {
+    /// Sets the cursor. Returns it, unless initial values are ahead of it.
+    pub(super) fn start(&mut self, StartPosition { after, pages }: StartPosition) -> Option<LogPosition> {
+        self.cursor = Some(after.seq);
+        self.boot = after.boot;
+        self.initial_pages = pages;
+        self.was_started = true;
+        self.initial_pages.is_empty().then_some(after)
+    }
+
+    /// The partition has to start again.
+    pub(super) fn forget_cursor(&mut self) {
+        *self = Partition { was_started: self.was_started, was_accepted: true, ..Partition::default() };
+    }
+
+    pub(super) fn is_live(&self) -> bool {
+        self.subscription.is_some_and(|subscription| subscription.is_live)
+    }
+
+    pub(super) fn fit_of(&self, connection: u64, part: &v1::WatchPart) -> Fit {
+        let (Some(Seq(cursor)), Some(subscription)) = (self.cursor, self.subscription) else {
+            return Fit::OfEndedSubscription;
+        };
+        if subscription.connection != connection || subscription.number != part.subscription {
+            return Fit::OfEndedSubscription;
+        }
+        // The stream's positions may have moved the cursor of a live subscription.
+        let begins_in_time = part.after == cursor || (subscription.is_live && part.after < cursor);
+        if begins_in_time && part.through >= cursor { Fit::Next } else { Fit::GapOrRepetition }
+    }
+
+    /// Notes what the [next](Fit::Next) part says about the subscription. The cursor stays.
+    pub(super) fn accept(&mut self, part: &v1::WatchPart) {
+        self.was_accepted = true;
+        if let Some(subscription) = &mut self.subscription {
+            subscription.is_live = part.live;
+        }
+        if part.end.is_some() {
+            return;
+        }
+        self.failures = 0;
+        if BootId(part.boot) != BootId::UNKNOWN {
+            self.boot = BootId(part.boot);
+        }
+        if let Doubt::Confirmed(_) = self.doubt {
+            self.doubt = Doubt::None;
+        }
+    }
+
     /// Where to subscribe.
     pub(super) fn primary_in(&self, Configuration { replicas, .. }: &Configuration) -> Option<NodeId> {
         replicas.iter().cycle().nth(self.skipped_replicas.into()).copied()
@@ -61,7 +122,9 @@ impl Partition {
     /// A node is not the primary, and has no newer view. If that lasts, the cluster may have been put back to an earlier epoch, whose
     /// views the client ignores. So the other replicas are tried in turn.
     pub(super) fn note_wrong_node(&mut self) {
-        self.skipped_replicas = self.skipped_replicas.wrapping_add(u8::from(self.failures >= PATIENT_FAILURES));
+        if self.failures >= PATIENT_FAILURES {
+            self.skipped_replicas = self.skipped_replicas.wrapping_add(1);
+        }
     }
 
     /// Ends the subscription. Returns when to subscribe again.
@@ -110,6 +173,10 @@ impl Partitions {
 
     pub(super) fn subscription(&self, id: PartitionId) -> Option<Subscription> {
         self.all.get(id.0.checked_sub(self.first)? as usize)?.subscription
+    }
+
+    pub(super) fn is_live(&self, id: PartitionId) -> bool {
+        self.subscription(id).is_some_and(|subscription| subscription.is_live)
     }
 
     /// Those that are subscribed through this connection.

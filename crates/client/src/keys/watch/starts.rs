@@ -5,12 +5,14 @@ use super::queue;
 use super::target::WatchTarget;
 use crate::error::Error;
 use crate::keys::client::Client;
+use crate::transport::watch_streams::Rank;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::VecDeque;
 use tokio::time::Instant;
-use types::PartitionId;
+use types::{ClusterId, PartitionId};
+use wire::v1;
 
 /// How many partitions start together, or are asked for their position at a time.
 const PARTITIONS_MAX: usize = 512;
@@ -24,6 +26,15 @@ pub(super) enum Purpose {
     Heads,
     /// A partition whose changes are lost continues from now on.
     Backup,
+}
+
+impl Purpose {
+    pub(super) fn rank(self) -> Rank {
+        match self {
+            Purpose::Ordinary => Rank::Ordinary,
+            Purpose::Heads | Purpose::Backup => Rank::Essential,
+        }
+    }
 }
 
 /// What a watch is.
@@ -42,6 +53,26 @@ pub(super) struct Wanted {
 type Started = Result<Vec<(PartitionId, Option<StartPosition>)>, Error>;
 
 impl Wanted {
+    pub(super) fn is_backup(&self) -> bool {
+        self.purpose == Purpose::Backup
+    }
+
+    /// Asks a node for these subscriptions.
+    pub(super) fn request(&self, cluster: ClusterId, subscriptions: Vec<v1::Subscription>) -> v1::WatchRequest {
+        let filter = match &self.target {
+            WatchTarget::Key(key) => v1::watch_request::Filter::Key(key.clone()),
+            WatchTarget::Prefix(prefix) => v1::watch_request::Filter::Prefix(prefix.clone()),
+        };
+        let suffix = if self.purpose == Purpose::Heads { types::namespaces::HEAD } else { "" };
+        v1::WatchRequest {
+            cluster: wire::convert::cluster_to_wire(cluster),
+            filter: Some(filter),
+            subscriptions,
+            suffix: suffix.into(),
+            essential: self.purpose.rank() == Rank::Essential,
+        }
+    }
+
     async fn start_alone(self, id: PartitionId) -> Started {
         let Wanted { client, target, batches, .. } = &self;
         let position = match self.purpose {
@@ -96,7 +127,8 @@ impl Starts {
     /// The next partitions that have started. `None` if there are no more. Safe to cancel.
     pub(super) async fn next(&mut self, wanted: &Wanted) -> Option<Result<Positions, Error>> {
         let reads_values = wanted.with_current && wanted.purpose == Purpose::Ordinary;
-        while self.running.len() < if reads_values { VALUE_REQUESTS_MAX } else { PARTITIONS_MAX }
+        let running_max = if reads_values { VALUE_REQUESTS_MAX } else { PARTITIONS_MAX };
+        while self.running.len() < running_max
             && let Some(id) = self.alone.pop_front()
         {
             self.run(wanted.clone().start_alone(id));
@@ -107,8 +139,18 @@ impl Starts {
             self.run(wanted.clone().start_together(ids));
         }
         let (not_before, started) = self.running.next().await?;
-        self.alone.extend(started.iter().flatten().filter(|(_, position)| position.is_none()).map(|(id, _)| *id));
-        let with_position = |(id, position): (PartitionId, Option<StartPosition>)| Some((id, position?));
-        Some(started.map(|all| Positions { not_before, of: all.into_iter().filter_map(with_position).collect() }))
+        Some(started.map(|started| Positions { not_before, of: self.keep_started(started) }))
+    }
+
+    /// Returns the partitions that have a position. The others are queued to start alone.
+    fn keep_started(&mut self, all: Vec<(PartitionId, Option<StartPosition>)>) -> Vec<(PartitionId, StartPosition)> {
+        let mut started = Vec::with_capacity(all.len());
+        for (id, position) in all {
+            match position {
+                Some(position) => started.push((id, position)),
+                None => self.alone.push_back(id),
+            }
+        }
+        started
     }
 }

@@ -1,12 +1,18 @@
 //! The streams on which nodes report changes.
 //!
-//! P77 (shared watch streams): all watches of a client share one stream to each node. A watch has a stream of its own only at nodes
-//! before 0.7, or if it follows the whole cluster for a backup or for tenants.
+//! ```text
+//! node ──► batches ──► seats ──► inbox of each watch
+//!   ▲                                  │
+//!   └─────────orders─────── Seat ◄─────┘
+//! ```
+//!
+//! P77 (shared watch streams): all watches of a client share one stream to each node. Each has a [`Seat`] on it.
 
 mod batches;
+mod seats;
 mod shared;
-mod single;
+mod unshared;
 
-pub(crate) use batches::{NodeEvent, Positions};
+pub(crate) use batches::{Destination, NodeEvent, Positions};
+pub(crate) use seats::{Arrival, Inbox, Rank};
 pub(crate) use shared::{Seat, WatchStreams};
-pub(crate) use single::SingleStream;

@@ -58,8 +58,8 @@ impl Coverage {
     }
 
     fn includes(self, target: &WatchTarget) -> bool {
-        let (WatchTarget::Key(bytes) | WatchTarget::Prefix(bytes)) = target;
-        self == Coverage::of(target) || bytes.get(..self.length).is_some_and(|head| self == Coverage::new(true, head))
+        let is_own_prefix = |head: &[u8]| self == Coverage::new(true, head);
+        self == Coverage::of(target) || target.names().get(..self.length).is_some_and(is_own_prefix)
     }
 }
 
