@@ -1,13 +1,14 @@
 //! One watch, and its listeners. The feed never waits for a listener.
 
-use super::targets::{covers, names_of};
+use super::targets::covers;
 use crate::ClusterClient;
 use bytes::Bytes;
 use client::{Client, Cursor, Error, Sender, Watch, WatchEvent, WatchFrom, WatchTarget};
 use futures::FutureExt;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -82,7 +83,7 @@ impl<A: Audience> Feed<A> {
             let Err(error) = own.follow(&cluster, sender, target).await;
             tracing::debug!(%error, "a shared watch has ended");
             own.state.send_replace(Some(Err(error.clone())));
-            own.lock().1.seated.values().for_each(|(_, listener)| A::end(listener, &error));
+            own.audience.lock().1.seated.values().for_each(|(_, listener)| A::end(listener, &error));
         });
         Feed { shared, _task: AbortOnDropHandle::new(task) }
     }
@@ -98,11 +99,11 @@ impl<A: Audience> Feed<A> {
     pub async fn join(self: Arc<Self>, target: WatchTarget, listener: A::Listener) -> Result<Seat<A>, Error> {
         // The feed holds the sender, so the channel stays open.
         let _is_open = self.shared.state.subscribe().wait_for(Option::is_some).await.is_ok();
-        let listeners = &mut self.shared.lock().1;
+        let listeners = &mut self.shared.audience.lock().1;
         // Under the lock, so that a feed that is ending either refuses the listener or tells it.
         let client = self.shared.state.borrow().clone().expect("the watch is set up or has ended")?;
         listeners.last_number += 1;
-        let place = (names_of(&target).clone(), listeners.last_number);
+        let place = (target.names().clone(), listeners.last_number);
         listeners.prefix_lengths.extend(matches!(target, WatchTarget::Prefix(_)).then_some(place.0.len()));
         listeners.seated.insert(place.clone(), (target, listener));
         Ok(Seat { feed: self.clone(), client, place })
@@ -110,10 +111,6 @@ impl<A: Audience> Feed<A> {
 }
 
 impl<A: Audience> Shared<A> {
-    fn lock(&self) -> MutexGuard<'_, (A, Listeners<A::Listener>)> {
-        self.audience.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn follow(&self, cluster: &ClusterClient, sender: Sender, target: WatchTarget) -> Result<Infallible, Error> {
         let client = cluster.client(sender).await?;
         let (mut watch, count) = (client.watch(target, WatchFrom::Now)?, client.view().partition_count);
@@ -121,7 +118,7 @@ impl<A: Audience> Shared<A> {
         let mut events = Vec::new();
         loop {
             {
-                let (audience, listeners) = &mut *self.lock();
+                let (audience, listeners) = &mut *self.audience.lock();
                 audience.publish(listeners, &std::mem::take(&mut events), watch.cursor(), count);
             }
             self.state.send_if_modified(|state| state.is_none() && state.replace(Ok(client.clone())).is_none());
@@ -143,7 +140,7 @@ pub struct Seat<A: Audience> {
 impl<A: Audience> Seat<A> {
     /// The feed publishes nothing during the call.
     pub fn with<T>(&self, call: impl FnOnce(&mut A, &mut A::Listener) -> T) -> T {
-        let (audience, listeners) = &mut *self.feed.shared.lock();
+        let (audience, listeners) = &mut *self.feed.shared.audience.lock();
         call(audience, &mut listeners.seated.get_mut(&self.place).expect("only its drop removes a seat").1)
     }
 
@@ -158,7 +155,7 @@ impl<A: Audience> Seat<A> {
 
 impl<A: Audience> Drop for Seat<A> {
     fn drop(&mut self) {
-        let (audience, listeners) = &mut *self.feed.shared.lock();
+        let (audience, listeners) = &mut *self.feed.shared.audience.lock();
         if let Some((_, listener)) = listeners.seated.remove(&self.place) {
             audience.leave(listener);
         }

@@ -1,22 +1,30 @@
 //! Hands the changes of one watch to many clients of a front.
 //!
-//! A watch has a connection to every primary, so a node can't afford one for each client. A shared watch is a [`Feed`]. It belongs
-//! to one user, and ends with its last listener. This file chooses which clients share one. A front says in its [`Audience`] what
-//! a listener does with a change.
+//! Such a watch is a [`Feed`], and the clients are its *listeners*. It belongs to one user, and ends with its last listener. This
+//! file chooses which clients share one. A front says in its [`Audience`] what a listener does with a change.
+//!
+//! The library's watches share their streams already, but each still has costs of its own. A front has up to 10,000
+//! clients, and with a watch for each:
+//!
+//! - A primary would send a change once for each client that wants it. A feed gets it once, and the front formats it once.
+//! - Each unread watch could hold more than a mebibyte of changes. A feed never waits for a listener, and there are few feeds.
+//! - Each watch would take memory at every primary. One busy front could use up what the cluster has for watches.
+//! - Each watch would begin with a request to every primary. A listener joins a running feed without any.
 
 mod feed;
 mod targets;
 
 pub use feed::{Audience, BURST_BYTES, Feed, Listeners, Seat, event_bytes, ready_events};
-pub use targets::{covers, names_of};
+pub use targets::covers;
 
 use crate::ClusterClient;
 use client::WatchTarget;
 use daemon::gate::Principal;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
 use types::access::{Action, Sender};
 
-/// A user with this many feeds gets wider ones from then on.
+/// A user with this many feeds gets wider ones from then on, so that any number of listeners needs only few.
 const NARROW_FEEDS_MAX: usize = 16;
 
 pub struct Feeds<A: Audience> {
@@ -24,8 +32,11 @@ pub struct Feeds<A: Audience> {
     feeds: Mutex<Vec<Started<A>>>,
 }
 
-/// A feed with its user and its keys.
-type Started<A> = (Sender, WatchTarget, Weak<Feed<A>>);
+struct Started<A: Audience> {
+    user: Sender,
+    target: WatchTarget,
+    feed: Weak<Feed<A>>,
+}
 
 impl<A: Audience> Feeds<A> {
     pub fn new(cluster: Arc<ClusterClient>) -> Feeds<A> {
@@ -34,22 +45,29 @@ impl<A: Audience> Feeds<A> {
 
     /// A feed that covers `target`. `None` if there are too many to start another one.
     pub fn covering(&self, principal: &mut Principal, target: &WatchTarget) -> Option<Arc<Feed<A>>> {
-        let sender = principal.sender();
-        let mut feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
-        feeds.retain(|(.., feed)| feed.upgrade().is_some_and(|feed| !feed.has_ended()));
-        let own = feeds.iter().filter(|(owner, ..)| *owner == sender);
-        let existing = own.clone().filter(|(_, whole, _)| covers(whole, target)).find_map(|(.., feed)| feed.upgrade());
+        let user = principal.sender();
+        let mut feeds = self.feeds.lock();
+        feeds.retain(|started| started.feed.upgrade().is_some_and(|feed| !feed.has_ended()));
+        let own = || feeds.iter().filter(|started| started.user == user);
+        let existing = own().filter(|started| covers(&started.target, target)).find_map(|it| it.feed.upgrade());
         if existing.is_some() || feeds.len() >= A::FEEDS_MAX {
             return existing;
         }
-        let names = names_of(target);
-        let common = own.map(|(_, other, _)| names.iter().zip(names_of(other)).take_while(|(a, b)| a == b).count());
-        let shortest = common.clone().min().filter(|_| common.count() >= NARROW_FEEDS_MAX).unwrap_or(names.len());
-        let wider = (shortest..names.len()).map(|length| WatchTarget::Prefix(names.slice(..length)));
-        let mut allowed = wider.filter(|it| covers(it, target) && principal.may_see(&Action::Watch(names_of(it))));
-        let target = allowed.next().unwrap_or_else(|| target.clone());
-        let feed = Arc::new(Feed::start(self.cluster.clone(), sender.clone(), target.clone()));
-        feeds.push((sender, target, Arc::downgrade(&feed)));
+        let others: Vec<&WatchTarget> = own().map(|started| &started.target).collect();
+        let target = if others.len() < NARROW_FEEDS_MAX { target.clone() } else { widened(target, &others, principal) };
+        let feed = Arc::new(Feed::start(self.cluster.clone(), user.clone(), target.clone()));
+        feeds.push(Started { user, target, feed: Arc::downgrade(&feed) });
         Some(feed)
     }
+}
+
+/// The prefix that `target` has in common with all `others`, so that later listeners probably fit too. If the principal may not
+/// watch that much, the shortest longer prefix that it may.
+fn widened(target: &WatchTarget, others: &[&WatchTarget], principal: &mut Principal) -> WatchTarget {
+    let names = target.names();
+    let common_length = |other: &&WatchTarget| names.iter().zip(other.names()).take_while(|(a, b)| a == b).count();
+    let shortest = others.iter().map(common_length).min().unwrap_or(names.len());
+    let mut prefixes = (shortest..names.len()).map(|length| WatchTarget::Prefix(names.slice(..length)));
+    let allowed = prefixes.find(|prefix| covers(prefix, target) && principal.may_see(&Action::Watch(prefix.names())));
+    allowed.unwrap_or_else(|| target.clone())
 }

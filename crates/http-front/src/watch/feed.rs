@@ -7,7 +7,7 @@ use super::burst::Burst;
 use super::event_id::Watched;
 use bytes::Bytes;
 use client::{Client, Cursor, LogPosition, WatchEvent, WatchTarget};
-use dispatcher::feeds::{Audience, BURST_BYTES, Feed, Listeners, Seat, covers, names_of};
+use dispatcher::feeds::{Audience, BURST_BYTES, Feed, Listeners, Seat, covers};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(super) struct Changes {
     /// After all changes, in the partitions from `first` on.
     positions: Arc<[LogPosition]>,
     first: PartitionId,
-    readers_with_unread: usize,
+    listeners_with_unread: usize,
 }
 
 struct Change {
@@ -37,11 +37,11 @@ struct Change {
 
 impl Change {
     fn bytes(&self) -> usize {
-        size_of::<Change>() + names_of(&self.key).len() + self.text.len()
+        size_of::<Change>() + self.key.names().len() + self.text.len()
     }
 }
 
-pub(super) struct Reader {
+pub(super) struct Listener {
     /// With the feed's positions before them.
     unread: Option<(Range<usize>, Arc<[LogPosition]>)>,
     news: Arc<Notify>,
@@ -53,20 +53,20 @@ pub(super) struct Behind;
 impl Audience for Changes {
     const FEEDS_MAX: usize = 256;
 
-    type Listener = Reader;
+    type Listener = Listener;
 
-    fn publish(&mut self, to: &mut Listeners<Reader>, events: &[WatchEvent], cursor: &Cursor, count: PartitionCount) {
-        let bytes_max = if self.readers_with_unread == 0 { 0 } else { KEPT_BYTES_MAX };
+    fn publish(&mut self, to: &mut Listeners<Listener>, events: &[WatchEvent], cursor: &Cursor, count: PartitionCount) {
+        let bytes_max = if self.listeners_with_unread == 0 { 0 } else { KEPT_BYTES_MAX };
         while let Some(oldest) = self.kept.pop_front_if(|_| self.kept_bytes > bytes_max) {
             (self.kept_bytes, self.dropped) = (self.kept_bytes - oldest.bytes(), self.dropped + 1);
         }
         for event in events {
             let WatchEvent::Changed { key, version, .. } = event else { continue };
             let (number, mut is_wanted) = (self.dropped + self.kept.len(), false);
-            to.of_key(key, |reader| {
-                let (unread, _) = reader.unread.get_or_insert_with(|| {
-                    self.readers_with_unread += 1;
-                    reader.news.notify_one();
+            to.of_key(key, |listener| {
+                let (unread, _) = listener.unread.get_or_insert_with(|| {
+                    self.listeners_with_unread += 1;
+                    listener.news.notify_one();
                     (number..number, self.positions.clone())
                 });
                 (unread.end, is_wanted) = (number + 1, true);
@@ -85,8 +85,8 @@ impl Audience for Changes {
         self.positions = cursor.positions.keys().filter_map(|partition| cursor.position(*partition)).collect();
     }
 
-    fn leave(&mut self, reader: Reader) {
-        self.readers_with_unread -= usize::from(reader.unread.is_some());
+    fn leave(&mut self, listener: Listener) {
+        self.listeners_with_unread -= usize::from(listener.unread.is_some());
     }
 }
 
@@ -106,7 +106,8 @@ impl Changes {
     }
 }
 
-pub(super) struct Listener {
+/// An event stream's place at a feed. It gets changes until this is dropped.
+pub(super) struct Listening {
     seat: Seat<Changes>,
     target: WatchTarget,
     watched: Watched,
@@ -115,27 +116,27 @@ pub(super) struct Listener {
     news: Arc<Notify>,
 }
 
-/// What [`Listener::take`] has found.
+/// What [`Listening::take`] has found.
 pub(super) enum Taken {
     Events(Burst),
     /// The next events have so many bytes.
     TooLarge(usize),
 }
 
-impl Listener {
+impl Listening {
     /// The listener gets every change after the positions beside it. `None` if the feed's watch has failed.
     pub(super) async fn join(
         feed: Arc<Feed<Changes>>,
         target: WatchTarget,
         watched: Watched,
-    ) -> Option<(Listener, Vec<LogPosition>)> {
+    ) -> Option<(Listening, Vec<LogPosition>)> {
         let news = Arc::new(Notify::new());
-        let seat = feed.join(target.clone(), Reader { unread: None, news: news.clone() }).await.ok()?;
+        let seat = feed.join(target.clone(), Listener { unread: None, news: news.clone() }).await.ok()?;
         let (offset, start) = seat.with(|changes, _| {
             let offset = (watched.first.0 - changes.first.0) as usize;
             (offset, changes.positions[offset..][..watched.count as usize].to_vec())
         });
-        Some((Listener { seat, target, watched, offset, news }, start))
+        Some((Listening { seat, target, watched, offset, news }, start))
     }
 
     /// Acts for the feed's user.
@@ -164,14 +165,14 @@ impl Listener {
         self.seat.with(|changes, _| changes.positions[self.offset..].iter().zip(positions).all(agree))
     }
 
-    /// The unread changes after `positions`, which move on. They must not be before those of [`Listener::join`].
+    /// The unread changes after `positions`, which move on. They must not be before those of [`Listening::join`].
     pub(super) fn take(&self, positions: &mut [LogPosition], bytes_max: usize) -> Result<Taken, Behind> {
         let advance = |positions: &mut [LogPosition], to: &[LogPosition]| {
             positions.iter_mut().zip(&to[self.offset..]).for_each(|(at, to)| *at = (*at).max(*to));
         };
-        self.seat.with(|changes, reader| {
+        self.seat.with(|changes, listener| {
             let mut burst = Burst::default();
-            let Some((unread, before)) = reader.unread.clone() else {
+            let Some((unread, before)) = listener.unread.clone() else {
                 advance(positions, &changes.positions);
                 return if self.seat.has_ended() { Err(Behind) } else { Ok(Taken::Events(burst)) };
             };
@@ -187,11 +188,11 @@ impl Listener {
                 burst.add(text);
                 positions[self.watched.index(*partition)] = *at;
             }
-            reader.unread = (next < unread.end).then_some((next..unread.end, before));
-            if reader.unread.is_some() {
+            listener.unread = (next < unread.end).then_some((next..unread.end, before));
+            if listener.unread.is_some() {
                 self.news.notify_one();
             } else {
-                changes.readers_with_unread -= 1;
+                changes.listeners_with_unread -= 1;
                 advance(positions, &changes.positions);
             }
             Ok(Taken::Events(burst))

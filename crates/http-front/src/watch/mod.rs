@@ -9,10 +9,10 @@
 
 mod burst;
 mod event_id;
+mod event_stream;
 mod feed;
-mod watcher;
 
-pub(super) use watcher::Watches;
+pub(super) use event_stream::Watches;
 
 use super::answer::{bad_request, refusal};
 use super::gateway::Gateway;
@@ -27,6 +27,7 @@ use client::WatchTarget;
 use daemon::connections::ConnectionHandle;
 use daemon::gate::Principal;
 use event_id::Watched;
+use event_stream::EventStream;
 use serde::Deserialize;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -35,7 +36,6 @@ use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use types::access::Action;
-use watcher::Watcher;
 
 const EVENT_STREAM: &str = "text/event-stream";
 /// When a browser should ask again.
@@ -100,7 +100,7 @@ async fn begin(
         Err(not_accepted) => return not_accepted.into_response(),
     };
     // Checked here, too: the node may watch more than its principals.
-    let (WatchTarget::Key(names) | WatchTarget::Prefix(names)) = target.clone();
+    let names = target.names().clone();
     let read_too = if with_current { principal.check(&Action::Read(&names)) } else { Ok(()) };
     if let Err(denied) = principal.check(&Action::Watch(&names)).and(read_too) {
         return denial("GET", &denied);
@@ -125,14 +125,14 @@ async fn begin(
     let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     let ((body, bursts), watched) = (mpsc::channel(1), Watched::of(&target, &view));
     let sent_at = Instant::now();
-    let watcher =
-        Watcher { all, principal: principal.clone(), target, watched, with_current, body, connection, sent_at };
+    let stream =
+        EventStream { all, principal: principal.clone(), target, watched, with_current, body, connection, sent_at };
     tokio::spawn(async move {
         let watching = Action::Watch(&names);
         tokio::select! {
             biased;
             () = principal.until_denied(&watching) => {}
-            () = watcher.run(last_id) => {}
+            () = stream.run(last_id) => {}
         }
         drop(place);
     });

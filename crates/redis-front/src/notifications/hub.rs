@@ -52,8 +52,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Listener {
     /// Checked here as well as at the primaries, because the node may watch more than its clients.
     fn check(&mut self) -> Result<(), Reply> {
-        let (WatchTarget::Key(names) | WatchTarget::Prefix(names)) = &self.target;
-        self.principal.check(&Action::Watch(names)).map_err(|denied| {
+        self.principal.check(&Action::Watch(self.target.names())).map_err(|denied| {
             Reply::error(format!("{} {denied}", if self.principal.is_unknown() { "NOAUTH" } else { "NOPERM" }))
         })
     }

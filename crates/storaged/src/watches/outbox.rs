@@ -5,8 +5,8 @@
 
 use dispatcher::memory::{Held, STREAMS};
 use futures::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use tokio::sync::Notify;
 use wire::v1;
@@ -56,14 +56,9 @@ impl Outbox {
         Outbox { id, state: Mutex::default(), writer: AtomicWaker::new(), room: Notify::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing that runs under the lock leaves the state half-changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether the client may subscribe to more now. If not, [`Outbox::has_room`] waits until it may.
     pub(super) fn takes_subscriptions(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let has_room = state.has_room_for(0);
         state.refused |= !has_room;
         has_room
@@ -73,7 +68,7 @@ impl Outbox {
     /// before the client can see the part.
     #[must_use]
     pub(super) fn offer(&self, part: v1::WatchPart, watch: Option<u64>, on_taken: impl FnOnce()) -> bool {
-        let (bytes, mut state) = (part_bytes(&part), self.lock());
+        let (bytes, mut state) = (part_bytes(&part), self.state.lock());
         if !state.has_room_for(bytes) {
             state.refused = true;
             state.refused_watches.extend(watch);
@@ -87,7 +82,7 @@ impl Outbox {
     /// Adds a part, even to a full queue.
     pub(super) fn push(&self, part: v1::WatchPart) {
         let bytes = part_bytes(&part);
-        self.add(self.lock(), part, bytes);
+        self.add(self.state.lock(), part, bytes);
     }
 
     fn add(&self, mut state: MutexGuard<'_, State>, part: v1::WatchPart, bytes: usize) {
@@ -103,33 +98,33 @@ impl Outbox {
 
     /// Lets the client know that the node is alive.
     pub(super) fn show_alive(&self) {
-        self.lock().show_alive = true;
+        self.state.lock().show_alive = true;
         self.writer.wake();
     }
 
     /// Ends the stream, and drops the parts that wait.
     pub(super) fn close(&self) {
-        *self.lock() = State { closed: true, ..State::default() };
+        *self.state.lock() = State { closed: true, ..State::default() };
         self.writer.wake();
         self.room.notify_one();
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.lock().closed
+        self.state.lock().closed
     }
 
     /// Waits until the queue takes parts again after it has refused one, or until it is closed. Returns the watches that
     /// were refused. Safe to cancel.
     pub(super) async fn has_room(&self) -> BTreeSet<u64> {
         self.room.notified().await;
-        std::mem::take(&mut self.lock().refused_watches)
+        std::mem::take(&mut self.state.lock().refused_watches)
     }
 
     /// The parts that wait, or `None` when the stream is over.
     pub(super) fn poll_parts(&self, context: &mut Context<'_>) -> Poll<Option<Vec<v1::WatchPart>>> {
         // Registered before the check, so that no part is missed.
         self.writer.register(context.waker());
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // The transport asks for the next batch when it has sent the previous one.
         state.sending_bytes = 0;
         state.count_memory();

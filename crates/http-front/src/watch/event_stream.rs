@@ -1,11 +1,11 @@
 //! Sends the events of one request.
 //!
-//! A watcher normally listens to a [feed](dispatcher::feeds). If it needs anything from before, such as the current values, it first *catches up*
+//! An event stream normally listens to a [feed](dispatcher::feeds). If it needs anything from before, such as the current values, it first *catches up*
 //! with a watch of its own. Only a few do that at a time.
 
 use super::burst::Burst;
 use super::event_id::Watched;
-use super::feed::{Behind, Changes, Listener, Taken, is_through};
+use super::feed::{Behind, Changes, Listening, Taken, is_through};
 use crate::turns;
 use bytes::Bytes;
 use client::json::watch_event;
@@ -22,10 +22,10 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-const WATCHERS_MAX: usize = 10_000;
-/// Each has connections to all nodes, and can hold a few mebibytes.
+const EVENT_STREAMS_MAX: usize = 10_000;
+/// Each has a watch of its own, which can hold a few mebibytes.
 const CATCHING_UP_MAX: usize = 32;
-/// How long a watcher waits for a permit to catch up.
+/// How long an event stream waits for a permit to catch up.
 const PERMIT_WAIT_MAX: Duration = Duration::from_secs(120);
 /// How often it looks whether it has caught up.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -37,7 +37,7 @@ const UNREAD_MAX: Duration = Duration::from_secs(15);
 /// How often something is sent when nothing changes. It keeps the connection open, and shows whether the client is there.
 const ALIVE_EVERY: Duration = Duration::from_secs(10);
 
-/// What all watchers of a node share.
+/// What all event streams of a node share.
 pub(crate) struct Watches {
     cluster: Arc<ClusterClient>,
     feeds: Feeds<Changes>,
@@ -51,14 +51,14 @@ impl Watches {
         Watches {
             feeds: Feeds::new(cluster.clone()),
             cluster,
-            places: Arc::new(Semaphore::new(WATCHERS_MAX.min(files_max() / 2))),
+            places: Arc::new(Semaphore::new(EVENT_STREAMS_MAX.min(files_max() / 2))),
             catching_up: Semaphore::new(CATCHING_UP_MAX),
             sending_bytes: Semaphore::new(SENDING_BYTES_MAX),
         }
     }
 }
 
-pub(super) struct Watcher {
+pub(super) struct EventStream {
     pub(super) all: Arc<Watches>,
     pub(super) principal: Principal,
     pub(super) target: WatchTarget,
@@ -84,7 +84,7 @@ impl From<Error> for End {
     }
 }
 
-impl Watcher {
+impl EventStream {
     pub(super) async fn run(mut self, mut last_id: Option<String>) {
         loop {
             let Err(end) = match last_id.take().map(|id| self.watched.parse(&self.target, &id)).transpose() {
@@ -107,9 +107,9 @@ impl Watcher {
     async fn follow(&mut self, mut after: Option<Vec<LogPosition>>) -> Result<Infallible, End> {
         let mut is_new = true;
         loop {
-            // Boxed, so that a watcher takes little memory while it listens.
-            let (listener, mut positions) = Box::pin(self.join(after, is_new)).await?;
-            let Behind = self.listen(&listener, &mut positions).await?;
+            // Boxed, so that an event stream takes little memory while it listens.
+            let (listening, mut positions) = Box::pin(self.join(after, is_new)).await?;
+            let Behind = self.listen(&listening, &mut positions).await?;
             (after, is_new) = (Some(positions), false);
         }
     }
@@ -119,17 +119,17 @@ impl Watcher {
         &mut self,
         after: Option<Vec<LogPosition>>,
         is_new: bool,
-    ) -> Result<(Listener, Vec<LogPosition>), End> {
+    ) -> Result<(Listening, Vec<LogPosition>), End> {
         let joined = match self.all.feeds.covering(&mut self.principal, &self.target) {
-            Some(feed) => self.waiting_for(Listener::join(feed, self.target.clone(), self.watched)).await?,
+            Some(feed) => self.waiting_for(Listening::join(feed, self.target.clone(), self.watched)).await?,
             None => None,
         };
         match joined {
-            Some((listener, start)) if after.as_ref().map_or(!self.with_current, |after| *after == start) => {
+            Some((listening, start)) if after.as_ref().map_or(!self.with_current, |after| *after == start) => {
                 if is_new {
                     self.send_events(Burst::of(&watch_event(&WatchEvent::Watching)), Some(&start)).await?;
                 }
-                Ok((listener, start))
+                Ok((listening, start))
             }
             joined => self.catch_up(joined, after, is_new).await,
         }
@@ -138,15 +138,15 @@ impl Watcher {
     /// Without a feed, this goes on for ever.
     async fn catch_up(
         &mut self,
-        mut joined: Option<(Listener, Vec<LogPosition>)>,
+        mut joined: Option<(Listening, Vec<LogPosition>)>,
         after: Option<Vec<LogPosition>>,
         is_new: bool,
-    ) -> Result<(Listener, Vec<LogPosition>), End> {
+    ) -> Result<(Listening, Vec<LogPosition>), End> {
         let all = self.all.clone();
         let too_many = |_| End::Failed("too many watches are catching up at this node; try again".to_owned());
         let _permit = self.waiting_for(timeout(PERMIT_WAIT_MAX, all.catching_up.acquire())).await?.map_err(too_many)?;
         let client = match &joined {
-            Some((listener, _)) => listener.client(),
+            Some((listening, _)) => listening.client(),
             None => all.cluster.client(self.principal.sender()).await?,
         };
         let from = match &after {
@@ -177,23 +177,23 @@ impl Watcher {
             }
             let Some(positions) = positions.filter(|_| is_watching) else { continue };
             // Only the primaries can refuse an ID from the future, or from another history.
-            let has_caught_up = |(listener, start): &mut (Listener, Vec<LogPosition>)| {
+            let has_caught_up = |(listening, start): &mut (Listening, Vec<LogPosition>)| {
                 is_through(&positions, start)
                     && after
                         .as_ref()
-                        .is_none_or(|after| listener.has_reached(after) && listener.has_same_boots(&positions))
+                        .is_none_or(|after| listening.has_reached(after) && listening.has_same_boots(&positions))
             };
-            if let Some((listener, _)) = joined.take_if(has_caught_up) {
-                return Ok((listener, positions));
+            if let Some((listening, _)) = joined.take_if(has_caught_up) {
+                return Ok((listening, positions));
             }
         }
     }
 
-    async fn listen(&mut self, listener: &Listener, positions: &mut [LogPosition]) -> Result<Behind, End> {
+    async fn listen(&mut self, listening: &Listening, positions: &mut [LogPosition]) -> Result<Behind, End> {
         let all = self.all.clone();
         let (mut bytes_max, mut memory) = (SMALL_BYTES, None);
         loop {
-            match listener.take(positions, bytes_max) {
+            match listening.take(positions, bytes_max) {
                 Err(behind) => return Ok(behind),
                 Ok(Taken::TooLarge(bytes)) => {
                     drop(memory.take());
@@ -205,7 +205,7 @@ impl Watcher {
                 Ok(Taken::Events(burst)) => {
                     self.send_events(burst, Some(positions)).await?;
                     (bytes_max, memory) = (SMALL_BYTES, None);
-                    self.waiting_for(listener.news()).await?;
+                    self.waiting_for(listening.news()).await?;
                 }
             }
         }
