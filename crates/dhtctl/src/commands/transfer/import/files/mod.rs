@@ -42,7 +42,8 @@ pub(super) fn read(source: impl Read, hints: &Hints, sink: &Sink) -> Result<(), 
     read_any_format(&mut text, hints, sink).map_err(|why| match text.malformed_at() {
         // No program can tell which of the many older encodings a file has.
         Some((line, encoding)) => format!(
-            "line {line}: it is not valid {}; name its encoding, for example --encoding windows-1252 for a western European Excel",
+            "line {line}: it is not valid {}; name its encoding, for example --encoding windows-1252 for a western \
+             European Excel, or utf-16le for UTF-16 without a byte order mark",
             encoding.name()
         ),
         None => why,
