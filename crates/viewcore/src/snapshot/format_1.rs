@@ -11,7 +11,8 @@
 //!
 //! This layout never changes.
 
-use super::{Reader, Snapshot, SnapshotError, Writer};
+use super::content::Snapshot;
+use super::encoding::{Reader, SnapshotError, Writer};
 use crate::cluster_state::{ClusterState, MoveUnderway, Policy, Recovery};
 use crate::coordination::lease_ages::NO_LEASE;
 use crate::coordination::leases::StoredLeases;

@@ -11,33 +11,15 @@
 //! postcard names fields by their position. So a new field in any type of the state needs a new level, and a module like `format_1.rs`
 //! that keeps the layout before it. `tests/all/snapshots.rs` has the bytes of each format.
 
+mod content;
+mod encoding;
 mod format_1;
 
-use crate::cluster_state::ClusterState;
-use crate::coordination::Coordination;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+pub use content::Snapshot;
+pub use encoding::SnapshotError;
+
+use encoding::{Reader, Writer};
 use types::ProtocolLevel;
-
-/// Everything that a member has applied.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Snapshot {
-    pub state: ClusterState,
-    /// The highest ID that a member of the group has ever had. IDs are never reused.
-    pub highest_member_id: u64,
-    pub coordination: Coordination,
-}
-
-/// Why a snapshot can't be used.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum SnapshotError {
-    #[error("it has format {0}, but this program only knows formats 1 to {newest}", newest = ProtocolLevel::NEWEST.format())]
-    UnknownFormat(u32),
-    #[error("it can't be decoded: {0}")]
-    Malformed(String),
-    #[error("it can't be encoded: {0}")]
-    Unencodable(String),
-}
 
 impl Snapshot {
     /// Encodes the snapshot in the format of its view's level.
@@ -73,44 +55,5 @@ impl Snapshot {
         snapshot.state.restore_level(ProtocolLevel::of_format(format));
         snapshot.check().map_err(|what| SnapshotError::Malformed(what.into()))?;
         Ok(snapshot)
-    }
-
-    fn check(&self) -> Result<(), &'static str> {
-        self.state.check()?;
-        self.state.security.check()?;
-        self.coordination.check()
-    }
-}
-
-/// Encodes one value after the other.
-#[derive(Default)]
-struct Writer {
-    bytes: Vec<u8>,
-}
-
-impl Writer {
-    fn write(&mut self, value: &impl Serialize) -> Result<(), SnapshotError> {
-        let extended = postcard::to_extend(value, std::mem::take(&mut self.bytes));
-        self.bytes = extended.map_err(|error| SnapshotError::Unencodable(error.to_string()))?;
-        Ok(())
-    }
-}
-
-/// Decodes one value after the other.
-struct Reader<'a> {
-    rest: &'a [u8],
-}
-
-impl Reader<'_> {
-    fn read<T: DeserializeOwned>(&mut self) -> Result<T, SnapshotError> {
-        let (value, rest) =
-            postcard::take_from_bytes(self.rest).map_err(|error| SnapshotError::Malformed(error.to_string()))?;
-        self.rest = rest;
-        Ok(value)
-    }
-
-    /// Returns `None` at the end of the snapshot.
-    fn read_optional<T: DeserializeOwned>(&mut self) -> Result<Option<T>, SnapshotError> {
-        if self.rest.is_empty() { Ok(None) } else { self.read().map(Some) }
     }
 }
