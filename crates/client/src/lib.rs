@@ -43,6 +43,12 @@ mod keys;
 mod transport;
 mod under_locks;
 
+/// Reads of ranges for the fronts of a storage node, which send requests in their own way. Other programs use [`Client`].
+pub mod ranges {
+    pub use crate::keys::pager::Pager;
+    pub use crate::keys::ranges::{RangeReader, Source};
+}
+
 pub use admin::audit::Denial;
 pub use admin::examination::{Examination, Examined};
 pub use admin::order::Order;

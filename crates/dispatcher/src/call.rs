@@ -109,12 +109,7 @@ impl Dispatcher {
                     let failure = Failure::new(Unknown, "the first attempt was not answered; read the key");
                     return Answered { node, result: Err(failure), memory };
                 }
-                Ok(mut answer) => {
-                    if let (Answer::Page(page), ClientOperation::Scan(_, query, _)) = (&mut answer, &operation) {
-                        page.hide_namespaces(&query.prefix);
-                    }
-                    return Answered { node, result: Ok(answer), memory };
-                }
+                Ok(answer) => return Answered { node, result: Ok(answer), memory },
                 Err(failure) => failure,
             };
             // There is nothing that a read could have done.

@@ -4,6 +4,8 @@
 //! IDs, stamps, memory for the answer, retries, and honest outcomes. It is the only retry loop of the node. gRPC clients
 //! retry by themselves, so their requests skip it.
 //!
+//! [`Dispatcher::range_reader`] lists, counts and pages through ranges with such calls.
+//!
 //! The node is behind the trait [`Node`], and makes one attempt at a time.
 
 mod call;
@@ -12,20 +14,20 @@ mod database;
 pub mod feeds;
 mod held_body;
 mod hot_keys;
-mod key_search;
 pub mod memory;
 mod node;
 mod operation;
+mod ranges;
 mod response;
 
 pub use call::{Answered, Backoff, Dispatcher, Patience};
+pub use client::ranges::Pager;
 pub use cluster_client::ClusterClient;
 pub use database::Database;
 pub use held_body::HeldBody;
-pub use key_search::KeySearch;
 pub use node::{KeyCount, Node, Peer, Status};
 pub use operation::{Operation, answer_bytes_max, is_repeatable_read};
 pub use replcore::{Answer, KeyState, KeyVersion};
 pub use response::{Failure, Response, ResponseSlot, answer_bytes};
-pub use wire::error_texts::{breaks_a_limit, is_unknown_operation};
+pub use wire::error_texts::breaks_a_limit;
 pub use wire::requests::check_key;

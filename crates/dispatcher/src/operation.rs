@@ -4,11 +4,11 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use types::limits::{RANGE_ANSWER_BYTES, TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
 use types::{
-    Excerpt, KeyRange, ListedRange, Mutation, OnFailure, PageQuery, PartitionCount, PartitionId, RangePurpose,
-    RangeQuery, RecordKind, RequestId, Seq, Stamp, Transaction, TransactionOperation, namespaces,
+    Excerpt, ListedRange, Mutation, OnFailure, PartitionCount, PartitionId, RangePurpose, RangeQuery, RequestId, Stamp,
+    Transaction, TransactionOperation, namespaces,
 };
 use wire::ranges::RangeRead;
-use wire::requests::{ClientOperation, ExpiredKeys, LogOutcome};
+use wire::requests::{ClientOperation, LogOutcome};
 
 /// A [`ClientOperation`] before the dispatcher has checked its limits and given it an ID.
 #[derive(Clone, Debug)]
@@ -20,25 +20,14 @@ pub enum Operation {
     TransactWithRanges(Transaction, Vec<ListedRange>),
     /// Reads several keys of one partition at the same instant.
     Collect(Vec<Bytes>),
-    /// Lists the first keys of a partition that have the prefix and follow `after`. Those of etcd namespaces are left out,
-    /// unless the prefix names them.
-    List {
-        partition: PartitionId,
-        prefix: Bytes,
-        after: Bytes,
-        keys_max: usize,
-        bytes_max: usize,
-    },
     /// Reads a page of each of these partitions that has the same primary as the first one.
-    ReadRange(Box<RangeQuery>, Vec<PartitionId>),
+    ReadRange(Box<RangeRead>),
 }
 
 impl Operation {
     /// Asks for an empty page, which only tells the partition's position. Any user may do that.
     pub fn position_of(partition: PartitionId) -> Operation {
-        let mut query = RangeQuery::new(KeyRange::default(), RangePurpose::Scan);
-        query.records_max = 0;
-        Operation::ReadRange(Box::new(query), vec![partition])
+        Operation::ReadRange(Box::new(RangeRead::of_partition(partition, RangeQuery::position())))
     }
 
     pub fn transaction(&self) -> Option<&Transaction> {
@@ -56,8 +45,7 @@ impl Operation {
                 transaction.keys().map(|key| count.partition_of(key)).collect()
             }
             Operation::Collect(keys) => keys.first().map(|key| count.partition_of(key)).into_iter().collect(),
-            Operation::List { partition, .. } => [*partition].into(),
-            Operation::ReadRange(_, partitions) => partitions.iter().copied().collect(),
+            Operation::ReadRange(read) => read.partitions.iter().map(|(partition, _)| *partition).collect(),
         }
     }
 
@@ -91,23 +79,20 @@ impl Operation {
                     stamp,
                 )
             }
-            Operation::List { partition, prefix, after, keys_max, bytes_max } => {
-                let (kind, records_max) = (RecordKind::User, keys_max.min(types::limits::PAGE_RECORDS_MAX));
-                let (names_only, with_lifetimes) = (true, false);
-                let query = PageQuery { kind, prefix, after, records_max, bytes_max, names_only, with_lifetimes };
-                ClientOperation::Scan(partition, query, ExpiredKeys::Delete)
-            }
-            Operation::ReadRange(query, partitions) => {
-                let partitions = partitions.into_iter().map(|partition| (partition, Seq(0))).collect();
-                ClientOperation::ReadRange(Box::new(RangeRead { query: *query, partitions }))
-            }
+            Operation::ReadRange(read) => ClientOperation::ReadRange(read),
         }
     }
 }
 
 /// Whether this is a read that can simply be repeated if there is no memory for its answer. It needs no reservation at first.
 pub fn is_repeatable_read(operation: &ClientOperation) -> bool {
-    matches!(operation, ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::ReadRange(_))
+    match operation {
+        ClientOperation::Get(_) | ClientOperation::Collect(_) => true,
+        // A scan asks for many such pages at once. They wait for memory, so that none is read in vain.
+        ClientOperation::ReadRange(read) if read.query.purpose == RangePurpose::Scan => read.partitions.len() > 1,
+        ClientOperation::ReadRange(_) => true,
+        ClientOperation::Mutate(..) | ClientOperation::Transact(..) => false,
+    }
 }
 
 pub(crate) fn writes_namespace(operation: &ClientOperation) -> bool {
@@ -117,10 +102,7 @@ pub(crate) fn writes_namespace(operation: &ClientOperation) -> bool {
             let mut steps = transaction.then.iter().chain(&transaction.otherwise);
             steps.any(|step| step.writes() && namespaces::contains(step.key()))
         }
-        ClientOperation::Get(_)
-        | ClientOperation::Collect(_)
-        | ClientOperation::Scan(..)
-        | ClientOperation::ReadRange(_) => false,
+        ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::ReadRange(_) => false,
     }
 }
 
@@ -129,7 +111,6 @@ pub fn answer_bytes_max(operation: &ClientOperation) -> usize {
     match operation {
         ClientOperation::Get(_) => VALUE_BYTES_MAX,
         ClientOperation::Collect(keys) => TRANSACTION_READ_BYTES_MAX.min(keys.len() * VALUE_BYTES_MAX),
-        ClientOperation::Scan(_, query, _) => query.bytes_max,
         ClientOperation::ReadRange(read) => match read.query.purpose {
             RangePurpose::Count | RangePurpose::Check => 0,
             _ if read.query.records_max == 0 => 0,

@@ -39,6 +39,27 @@ impl Failure {
     }
 }
 
+impl From<Failure> for client::Error {
+    fn from(Failure { code, message, .. }: Failure) -> client::Error {
+        match code {
+            ErrorCode::Invalid => client::Error::Invalid(message),
+            ErrorCode::Unknown => client::Error::Unknown { message },
+            code => client::Error::NotDone { code, message },
+        }
+    }
+}
+
+impl From<client::Error> for Failure {
+    fn from(error: client::Error) -> Failure {
+        match error {
+            client::Error::Invalid(message) => Failure::new(ErrorCode::Invalid, message),
+            client::Error::Unknown { message } => Failure::new(ErrorCode::Unknown, message),
+            client::Error::NotDone { code, message } => Failure::new(code, message),
+            other => Failure::new(ErrorCode::Unavailable, other.to_string()),
+        }
+    }
+}
+
 impl Response {
     /// The memory that it takes, about.
     pub fn bytes(&self) -> usize {
@@ -63,7 +84,7 @@ pub fn answer_bytes(answer: &Answer) -> usize {
 }
 
 fn page_bytes(page: &Page) -> usize {
-    page.items.iter().map(|item| OVERHEAD_BYTES + item.name.len() + item.value.as_ref().map_or(0, |it| it.len())).sum()
+    page.items.iter().map(|item| OVERHEAD_BYTES + item.bytes()).sum()
 }
 
 /// Takes the response to a single attempt.

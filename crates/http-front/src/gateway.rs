@@ -10,7 +10,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use client::Client;
+use client::ranges::RangeReader;
 use daemon::gate::Principal;
 use dispatcher::{Answer, Answered, Dispatcher, Operation, Patience, Status, answer_bytes};
 use percent_encoding::percent_decode_str;
@@ -64,18 +64,19 @@ impl Gateway {
         response
     }
 
-    /// A client for a principal who may do all of these. It may have this node's permissions, so use it for nothing else.
-    pub(super) async fn client(
+    /// A reader for a principal who may do all of these. Its requests are checked too, but an empty range would need no permission.
+    #[allow(clippy::result_large_err, reason = "handlers return it at once")]
+    pub(super) fn range_reader(
         &self,
         method: &str,
         principal: &Principal,
         actions: &[Action<'_>],
-    ) -> axum::response::Result<Client> {
-        actions
-            .iter()
-            .try_for_each(|action| principal.check_shared(action))
-            .map_err(|denied| denial(method, &denied))?;
-        Ok(self.dispatcher.cluster.client(principal.sender()).await.map_err(|error| client_failure(method, &error))?)
+    ) -> axum::response::Result<RangeReader> {
+        for action in actions {
+            principal.check_shared(action).map_err(|denied| denial(method, &denied))?;
+        }
+        let reader = self.dispatcher.range_reader(principal.clone(), || PATIENCE);
+        Ok(reader.map_err(|failure| self.failure(method, &failure.into()))?)
     }
 
     /// Adds the address of the node that answered, if that is another one.

@@ -1,7 +1,7 @@
 //! Counts and deletes all keys with a prefix.
 
 use super::answer::{answer, bad_request};
-use super::gateway::{Gateway, client_failure};
+use super::gateway::{Gateway, PATIENCE, client_failure};
 use axum::extract::{Extension, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{Response, Result};
@@ -38,8 +38,8 @@ pub(super) async fn count(
     Query(Counted { prefix }): Query<Counted>,
 ) -> Result<Response> {
     let _permit = gateway.listings.acquire().await;
-    let client = gateway.client("GET", &principal, &[Action::Read(prefix.as_bytes())]).await?;
-    let count = client.count(prefix).await.map_err(|error| client_failure("GET", &error))?;
+    let reader = gateway.range_reader("GET", &principal, &[Action::Read(prefix.as_bytes())])?;
+    let count = reader.count(prefix.into()).await.map_err(|error| client_failure("GET", &error))?;
     Ok(answer(StatusCode::OK, json!({ "message": "Keys counted successfully", "count": count })))
 }
 
@@ -61,10 +61,11 @@ pub(super) async fn delete(
     }
     let _permit = gateway.listings.acquire().await;
     let actions = [Action::Read(prefix.as_bytes()), Action::Write(prefix.as_bytes())];
-    let client = gateway.client("DELETE", &principal, &actions).await?;
+    let reader = gateway.range_reader("DELETE", &principal, &actions)?;
+    let delete_key = |key| gateway.dispatcher.delete_key(&principal, key, PATIENCE);
     let (message, count) = match dry_run {
-        true => ("Nothing was deleted, because this is a dry run", client.count(prefix).await),
-        false => ("Deleted successfully", client.delete_prefix(prefix).await),
+        true => ("Nothing was deleted, because this is a dry run", reader.count(prefix.into()).await),
+        false => ("Deleted successfully", reader.delete_prefix(prefix.into(), delete_key).await),
     };
     let count = count.map_err(|error| client_failure("DELETE", &error))?;
     Ok(answer(StatusCode::OK, json!({ "message": message, "count": count })))

@@ -18,6 +18,7 @@ use crate::plan::{edit, read_header, type_of};
 use crate::reply::{ErrorKind, Reply};
 use bytes::Bytes;
 use dispatcher::Database;
+use futures::FutureExt;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use types::limits::SMALL_TRANSACTION_KEYS_MAX;
@@ -92,7 +93,7 @@ async fn each_name(
     pattern: &[u8],
     mut take: impl FnMut(Bytes),
 ) -> Result<(), Reply> {
-    let mut search = gateway.search(stored_prefix(database, pattern), [PartitionId(partition)]);
+    let mut search = gateway.search(stored_prefix(database, pattern), Some(PartitionId(partition)))?;
     while let Some(found) = gateway.next_keys(&mut search).await? {
         let names = found.iter().flatten().filter_map(|key| name_in(database, key));
         names.filter(|name| glob::fits(pattern, name)).for_each(&mut take);
@@ -229,9 +230,7 @@ async fn of_type(gateway: &Gateway, database: Database, keys: &[Bytes], kind: &[
 /// `KEYS pattern`
 async fn matching(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Reply> {
     let (database, pattern) = (arguments.database, arguments.pattern()?);
-    let prefix = stored_prefix(database, &pattern);
-    let partitions = gateway.partition_count()?.partitions_of_prefix(&prefix);
-    let mut search = gateway.search(prefix, partitions);
+    let mut search = gateway.search(stored_prefix(database, &pattern), None)?;
     let (mut keys, mut bytes) = (Vec::new(), 0);
     while let Some(found) = gateway.next_keys(&mut search).await? {
         for of_partition in found {
@@ -286,7 +285,7 @@ async fn delete(gateway: &Gateway, database: Option<Database>) -> Result<Reply, 
     if !gateway.settings.may_delete_all {
         return Err(Reply::error("NOPERM deleting all keys is switched off; start the nodes with --redis-flushall"));
     }
-    let mut search = gateway.search(database.unwrap_or_default().key(Bytes::new()), gateway.partition_count()?.ids());
+    let search = gateway.search(database.unwrap_or_default().key(Bytes::new()), None)?;
     let delete_in_partition = |mut keys: Vec<Bytes>| async move {
         keys.retain(|key| database.is_none_or(|database| Database::split(key).0 == database));
         for keys in keys.chunks(SMALL_TRANSACTION_KEYS_MAX) {
@@ -294,14 +293,12 @@ async fn delete(gateway: &Gateway, database: Option<Database>) -> Result<Reply, 
         }
         Ok::<_, Reply>(())
     };
-    let delete_all = async {
-        while let Some(found) = gateway.next_keys(&mut search).await? {
-            let deletions = stream::iter(found).map(delete_in_partition);
-            deletions.buffer_unordered(PARTITIONS_AT_ONCE as usize).try_collect::<()>().await?;
-        }
-        Ok(())
-    };
-    match delete_all.await {
+    let answers = stream::try_unfold(search, move |mut search| async move {
+        let found = gateway.next_keys(&mut search).await?;
+        Ok::<_, Reply>(found.map(|found| (found, search)))
+    });
+    let pages = answers.map_ok(|found| stream::iter(found).map(Ok)).try_flatten().boxed();
+    match pages.try_for_each_concurrent(PARTITIONS_AT_ONCE as usize, delete_in_partition).boxed().await {
         // P29 (honest outcomes).
         Err(Reply::Error(why)) if ErrorKind::of(&why) == ErrorKind::Unavailable => {
             Err(Reply::error(format!("UNKNOWN some keys may be deleted; for the others: {why}")))

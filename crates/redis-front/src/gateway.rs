@@ -13,13 +13,13 @@ use crate::waits::{WAIT_MAX, Waits};
 use bytes::Bytes;
 use daemon::gate::Principal;
 use dispatcher::memory::Held;
-use dispatcher::{Answered, Backoff, Dispatcher, KeyCount, KeySearch, Operation, Patience, Status};
+use dispatcher::{Answered, Backoff, Dispatcher, KeyCount, Operation, Pager, Patience, Status};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use types::access::Action;
-use types::{ErrorCode, PartitionCount, PartitionId};
+use types::{ErrorCode, PartitionCount, PartitionId, RangePart};
 
 /// A single command is answered within this time. The shortest timeout of a library is 2 seconds.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_millis(1_500);
@@ -55,6 +55,7 @@ enum Size {
 }
 
 /// The way for one client.
+#[derive(Clone)]
 pub(crate) struct Gateway {
     dispatcher: Arc<Dispatcher>,
     pub(crate) settings: Settings,
@@ -174,18 +175,26 @@ impl Gateway {
         result.map(|answer| (answer, memory)).map_err(|failed| self.reply_to(failed))
     }
 
-    /// Begins to search these partitions for the keys with a prefix.
-    pub(crate) fn search(&self, prefix: Bytes, partitions: impl IntoIterator<Item = PartitionId>) -> KeySearch<'_> {
-        KeySearch::new(&self.dispatcher, &self.principal, prefix, partitions)
+    /// Begins to search for the keys with a prefix: in one partition, or in all that can have such keys.
+    ///
+    /// # Errors
+    /// As [`Gateway::status`].
+    pub(crate) fn search(&self, prefix: Bytes, only: Option<PartitionId>) -> Result<Pager, Reply> {
+        let gateway = self.clone();
+        let reader = self.dispatcher.range_reader(self.principal.clone(), move || gateway.patience(Size::Small));
+        Ok(reader.map_err(|failed| self.reply_to(failed))?.names(prefix, only))
     }
 
-    /// As [`KeySearch::next_round`].
+    /// More keys, as one list for each partition that was read. `None` at the end. A key keeps the whole message that it arrived
+    /// in, so copy the keys that you keep.
     ///
     /// # Errors
     /// As [`Gateway::call`].
-    pub(crate) async fn next_keys(&self, search: &mut KeySearch<'_>) -> Result<Option<Vec<Vec<Bytes>>>, Reply> {
-        let round = search.next_round(self.patience(Size::Small));
-        self.waits.watch(&self.principal, &BTreeSet::new(), round).await.map_err(|failed| self.reply_to(failed))
+    pub(crate) async fn next_keys(&self, search: &mut Pager) -> Result<Option<Vec<Vec<Bytes>>>, Reply> {
+        let parts = self.waits.watch(&self.principal, &BTreeSet::new(), search.next_of_all()).await;
+        let parts = parts.map_err(|error| self.reply_to(error.into()))?;
+        let keys_of = |part: RangePart| part.page.items.into_iter().map(|item| item.name).collect();
+        Ok(parts.map(|parts| parts.into_iter().map(keys_of).collect()))
     }
 
     fn patience(&self, size: Size) -> Patience {

@@ -11,8 +11,8 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use types::limits::TRANSACTION_READ_BYTES_MAX;
 use types::{
-    Condition, ErrorCode, Excerpt, ListedRange, OnFailure, OperationResult, PartitionCount, PartitionId, Seq,
-    Transaction, TransactionOperation,
+    Condition, Excerpt, ListedRange, OnFailure, OperationResult, PartitionCount, PartitionId, Seq, Transaction,
+    TransactionOperation,
 };
 
 /// How often keys of several partitions are read without locks before they are locked.
@@ -115,13 +115,11 @@ impl Gateway {
         Ok((results.unwrap_or_default(), memory))
     }
 
-    /// The last entry of the partition's log. `None` if its primary is too old to check ranges.
-    pub(crate) async fn position(&self, partition: PartitionId) -> Result<Option<Seq>, Reply> {
-        match self.call(Operation::position_of(partition)).await {
-            Ok((Answer::RangeParts(parts), _)) => Ok(parts.first().map(|part| part.page.at)),
-            Ok((other, _)) => Err(unexpected(&other)),
-            Err(Reply::Error(why)) if dispatcher::is_unknown_operation(ErrorCode::Invalid, &why) => Ok(None),
-            Err(error) => Err(error),
+    /// The last entry of the partition's log.
+    pub(crate) async fn position(&self, partition: PartitionId) -> Result<Seq, Reply> {
+        match self.call(Operation::position_of(partition)).await? {
+            (Answer::RangeParts(parts), _) if parts.len() == 1 => Ok(parts[0].page.at),
+            (other, _) => Err(unexpected(&other)),
         }
     }
 

@@ -36,11 +36,7 @@ impl<Refusal> Gathering<Refusal> {
         match answer {
             Ok(Answer::Page(page)) => self.add_page(RangePart::new(partition, page)),
             // A check that fails is the only other answer.
-            Ok(_) => {
-                let mut part = RangePart::new(partition, Page::default());
-                part.has_changed = true;
-                self.parts.push(part);
-            }
+            Ok(_) => self.parts.push(RangePart { has_changed: true, ..RangePart::new(partition, Page::default()) }),
             Err(refusal) => drop(self.first_refusal.get_or_insert(refusal)),
         }
         self.open -= 1;
@@ -55,9 +51,7 @@ impl<Refusal> Gathering<Refusal> {
             part.page.items = Vec::new();
         }
         if self.bytes < RANGE_ANSWER_BYTES || part.page.items.is_empty() {
-            let items = part.page.items.iter();
-            self.bytes +=
-                items.map(|it| ITEM_BYTES + it.name.len() + it.value.as_ref().map_or(0, |it| it.len())).sum::<usize>();
+            self.bytes += part.page.items.iter().map(|item| ITEM_BYTES + item.bytes()).sum::<usize>();
             self.parts.push(part);
         }
     }

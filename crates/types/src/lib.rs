@@ -82,7 +82,7 @@ pub use ids::{
 };
 pub use log_mark::LogMark;
 pub use operation::{Configure, Operation};
-pub use page::{Page, PageItem, PageQuery};
+pub use page::{Page, PageItem};
 pub use panic_text::panic_text;
 pub use position::{PartitionCount, Position};
 pub use protocol_level::ProtocolLevel;

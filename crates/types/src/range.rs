@@ -3,14 +3,13 @@
 use crate::ids::{PartitionId, Seq};
 use crate::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
 use crate::namespaces;
-use crate::page::{Page, PageQuery};
+use crate::page::Page;
 use crate::record::RecordKind;
 use bytes::Bytes;
 use std::cmp::Ordering;
 
 /// The keys with a prefix, from `start` on and before `end`. The prefix decides about partitions and permissions.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-#[non_exhaustive]
 pub struct KeyRange {
     /// What all keys begin with.
     pub prefix: Bytes,
@@ -33,10 +32,20 @@ impl KeyRange {
         KeyRange { prefix, ..KeyRange::default() }
     }
 
+    /// This key alone.
+    pub fn of_key(key: Bytes) -> KeyRange {
+        KeyRange { end: Some(successor(&key)), ..KeyRange::of_prefix(key) }
+    }
+
     /// Only the keys after this one. The empty key changes nothing.
     #[must_use]
     pub fn after(self, key: &[u8]) -> KeyRange {
         if key.is_empty() { self } else { KeyRange { start: self.start.max(successor(key)), ..self } }
+    }
+
+    /// The key that [`KeyRange::after`] was given. Empty if the range doesn't begin right after a key.
+    pub fn begins_after(&self) -> Bytes {
+        self.start.strip_suffix(&[0]).map(|key| self.start.slice_ref(key)).unwrap_or_default()
     }
 
     /// Only the keys before this one.
@@ -70,7 +79,6 @@ impl KeyRange {
 
 /// A range that was read from one partition, when that was at this position.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub struct ListedRange {
     /// The keys on which the reader depends.
     pub range: KeyRange,
@@ -87,7 +95,6 @@ impl ListedRange {
 
 /// Why a range is read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum RangePurpose {
     /// A page may end early, such as before a locked key.
     Scan,
@@ -101,7 +108,6 @@ pub enum RangePurpose {
 
 /// Selects the first or the last records of a range.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub struct RangeQuery {
     /// The kind of records to return.
     pub kind: RecordKind,
@@ -111,9 +117,10 @@ pub struct RangeQuery {
     pub purpose: RangePurpose,
     /// Begin with the greatest name.
     pub descending: bool,
-    /// As [`PageQuery::records_max`].
+    /// Most records on a page. With 0, the page only tells the partition's position.
     pub records_max: usize,
-    /// As [`PageQuery::bytes_max`].
+    /// Approximate limit on the bytes of names and values. A page has at least one record, whose value is left out if
+    /// it is too long.
     pub bytes_max: usize,
     /// Leave out all values.
     pub names_only: bool,
@@ -134,6 +141,16 @@ impl RangeQuery {
             names_only: purpose == RangePurpose::Count,
             with_lifetimes: false,
         }
+    }
+
+    /// An empty page, which only tells the partition's position. Any user may ask for it.
+    pub fn position() -> RangeQuery {
+        RangeQuery { records_max: 0, ..RangeQuery::new(KeyRange::default(), RangePurpose::Scan) }
+    }
+
+    /// A page with this key, if it exists.
+    pub fn of_key(key: Bytes) -> RangeQuery {
+        RangeQuery { records_max: 1, ..RangeQuery::new(KeyRange::of_key(key), RangePurpose::Scan) }
     }
 
     /// [`Ordering::Less`] if `one` comes first in the query's direction.
@@ -161,33 +178,10 @@ impl RangeQuery {
             true => KeyRange { start: (&self.range.start).max(name).clone(), ..self.range.clone() },
         }
     }
-
-    /// The same for nodes before 0.7, if they can answer it. They hide no namespaces.
-    pub fn to_page_query(&self) -> Option<PageQuery> {
-        let RangeQuery { kind, ref range, purpose, descending, records_max, bytes_max, names_only, with_lifetimes } =
-            *self;
-        let after = match range.start.last() {
-            None => Bytes::new(),
-            Some(0) => range.start.slice(..range.start.len() - 1),
-            Some(_) => return None,
-        };
-        let is_old = matches!(purpose, RangePurpose::Scan | RangePurpose::Count) && !descending && range.end.is_none();
-        let prefix = range.prefix.clone();
-        is_old.then_some(PageQuery { kind, prefix, after, records_max, bytes_max, names_only, with_lifetimes })
-    }
-}
-
-impl From<PageQuery> for RangeQuery {
-    fn from(query: PageQuery) -> RangeQuery {
-        let PageQuery { kind, prefix, after, records_max, bytes_max, names_only, with_lifetimes } = query;
-        let (range, purpose) = (KeyRange::of_prefix(prefix).after(&after), RangePurpose::Scan);
-        RangeQuery { kind, range, purpose, descending: false, records_max, bytes_max, names_only, with_lifetimes }
-    }
 }
 
 /// P74 (one request for each node): what one partition answers to a [`RangeQuery`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub struct RangePart {
     /// The partition.
     pub partition: PartitionId,
@@ -222,7 +216,7 @@ mod tests {
                 bounds().map(move |key| if key.is_empty() { range.clone() } else { range.clone().before(key) })
             })
         };
-        bounds().flat_map(of_prefix)
+        bounds().flat_map(of_prefix).chain(KEYS.map(Bytes::from_static).map(KeyRange::of_key))
     }
 
     /// Guards against an engine that reads too little or too much, also where a prefix ends with the greatest byte.

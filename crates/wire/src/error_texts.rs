@@ -3,19 +3,10 @@
 //!
 //! [`foreign_servers`](crate::foreign_servers) has one more.
 
-use types::ErrorCode;
-
-/// What [`required`](crate::convert::required) calls the operation of a request.
-pub(crate) const OPERATION: &str = "the operation";
 /// How a primary explains that a request or its answer is too large.
 pub const BREAKS_A_LIMIT: &str = "the request breaks a limit: 8 MiB may be read or written at once, 64 KiB read by a transaction that writes, and a large hash opened 1024 times; split it";
 /// The answer of an encrypted gRPC port to a plain connection.
 pub const ENCRYPTED_GRPC_PORT: &str = "this port is encrypted; give your token, or a certificate with --identity-dir";
-
-/// Whether the server is too old for this kind of request. Protobuf drops an unknown operation, so the server sees none.
-pub fn is_unknown_operation(code: ErrorCode, message: &str) -> bool {
-    code == ErrorCode::Invalid && message.contains(&format!("{OPERATION} is missing"))
-}
 
 /// Whether a primary has refused a request with [`BREAKS_A_LIMIT`]. The limits that follow the colon may differ between versions.
 pub fn breaks_a_limit(message: &str) -> bool {
@@ -33,11 +24,6 @@ mod tests {
     /// Guards against new wording, with which a client would no longer understand the servers of release 0.7.
     #[test]
     fn the_words_of_released_servers_are_understood() {
-        let missing = crate::convert::required(None::<()>, OPERATION).unwrap_err().to_string();
-        for message in ["the operation is missing", &missing] {
-            assert!(is_unknown_operation(ErrorCode::Invalid, message));
-        }
-        assert!(!is_unknown_operation(ErrorCode::Invalid, "the key is missing"));
         assert!(breaks_a_limit("the request breaks a limit: 1 MiB") && !breaks_a_limit("the key is empty"));
         assert!(is_port_encrypted(
             "a:1: this port is encrypted; give your token, or a certificate with --identity-dir"

@@ -38,7 +38,7 @@ impl TryFrom<v1::OperateRequest> for Operation {
     type Error = Malformed;
 
     fn try_from(request: v1::OperateRequest) -> Result<Self, Malformed> {
-        Ok(match required(request.operation, crate::error_texts::OPERATION)? {
+        Ok(match required(request.operation, "the operation")? {
             Wire::NumbersAfter(_) | Wire::AddUsers(_) => return Err(Malformed("a step of a restore".to_owned())),
             Wire::SetDuties(_) | Wire::SetGroupSize(_) => return Err(Malformed("no single operation".to_owned())),
             Wire::SetDuty(v1::SetDuty { node, duty }) => {

@@ -1,11 +1,15 @@
 //! Reads of ranges, and their pages.
+//!
+//! `Request.scan` is a simpler way to ask for a page of one partition. It becomes a [`RangeRead`] when it arrives, and its answer
+//! becomes a page again in [`page_of_scan`].
 
 use crate::convert::{Malformed, malformed, required};
 use crate::lifetimes::{lifetime_from_wire, lifetime_to_wire};
 use crate::v1;
 use std::collections::BTreeSet;
+use types::access::Action;
 use types::limits::{KEY_BYTES_MAX, PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX, RANGE_PARTITIONS_MAX, VALUE_BYTES_MAX};
-use types::{KeyRange, ListedRange, Page, PageItem, PartitionId, RangePart, RangePurpose, RangeQuery, Seq};
+use types::{KeyRange, ListedRange, Page, PageItem, PartitionId, RangePart, RangePurpose, RangeQuery, RecordKind, Seq};
 
 /// P74 (one request for each node): one query for several partitions. The first one decides where the request goes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,6 +20,21 @@ pub struct RangeRead {
 }
 
 impl RangeRead {
+    /// A page of one partition.
+    pub fn of_partition(partition: PartitionId, query: RangeQuery) -> RangeRead {
+        RangeRead { query, partitions: vec![(partition, Seq(0))] }
+    }
+
+    /// What the read does, as far as permissions are concerned.
+    pub(crate) fn action(&self) -> Action<'_> {
+        // Empty pages only tell how many changes the partitions have had. Watches begin with them.
+        if self.query.records_max == 0 && self.query.purpose != RangePurpose::Check {
+            return Action::Look;
+        }
+        // The bounds only shorten the range.
+        Action::Read(&self.query.range.prefix)
+    }
+
     pub(crate) fn check(&self) -> Result<(), Malformed> {
         let count = self.partitions.len();
         let distinct = || self.partitions.iter().map(|(partition, _)| partition).collect::<BTreeSet<_>>().len();
@@ -38,22 +57,20 @@ pub fn check_range(KeyRange { prefix, start, end, .. }: &KeyRange) -> Result<(),
 }
 
 /// The limits of a page, as a request has them.
-pub(crate) fn page_limits(records_max: u32, bytes_max: u32) -> (usize, usize) {
+fn page_limits(records_max: u32, bytes_max: u32) -> (usize, usize) {
     let bytes_max = if bytes_max == 0 { PAGE_BYTES_DEFAULT } else { bytes_max as usize };
     ((records_max as usize).min(PAGE_RECORDS_MAX), bytes_max.min(VALUE_BYTES_MAX))
 }
 
 impl From<KeyRange> for v1::KeyRange {
-    fn from(KeyRange { prefix, start, end, hides_namespaces, .. }: KeyRange) -> Self {
+    fn from(KeyRange { prefix, start, end, hides_namespaces }: KeyRange) -> Self {
         v1::KeyRange { prefix, start, end, hide_namespaces: hides_namespaces }
     }
 }
 
 fn range_from_wire(range: Option<v1::KeyRange>) -> Result<KeyRange, Malformed> {
     let v1::KeyRange { prefix, start, end, hide_namespaces } = required(range, "the range")?;
-    let mut range = KeyRange::of_prefix(prefix);
-    (range.start, range.end, range.hides_namespaces) = (start, end, hide_namespaces);
-    Ok(range)
+    Ok(KeyRange { prefix, start, end, hides_namespaces: hide_namespaces })
 }
 
 impl From<ListedRange> for v1::ListedRange {
@@ -109,17 +126,38 @@ impl TryFrom<v1::ReadRange> for RangeRead {
     }
 }
 
+impl From<v1::Scan> for RangeRead {
+    fn from(scan: v1::Scan) -> Self {
+        let (records_max, bytes_max) = page_limits(scan.records_max, scan.bytes_max);
+        let query = RangeQuery {
+            kind: RecordKind::User,
+            range: KeyRange::of_prefix(scan.prefix).after(&scan.after),
+            purpose: RangePurpose::Scan,
+            descending: false,
+            records_max,
+            bytes_max,
+            names_only: scan.keys_only,
+            with_lifetimes: scan.with_lifetimes,
+        };
+        RangeRead::of_partition(PartitionId(scan.partition), query)
+    }
+}
+
+/// The answer to `Request.scan`, from the parts of its [`RangeRead`].
+pub fn page_of_scan(mut parts: Vec<RangePart>) -> Option<Page> {
+    parts.pop().map(|part| part.page)
+}
+
 impl From<RangePart> for v1::RangePart {
-    fn from(RangePart { partition, page, count, has_changed, .. }: RangePart) -> Self {
+    fn from(RangePart { partition, page, count, has_changed }: RangePart) -> Self {
         v1::RangePart { partition: partition.0, page: Some(page.into()), count, changed: has_changed }
     }
 }
 
 impl From<v1::RangePart> for RangePart {
     fn from(wire: v1::RangePart) -> Self {
-        let mut part = RangePart::new(PartitionId(wire.partition), wire.page.unwrap_or_default().into());
-        (part.count, part.has_changed) = (wire.count, wire.changed);
-        part
+        let page = wire.page.unwrap_or_default().into();
+        RangePart { partition: PartitionId(wire.partition), page, count: wire.count, has_changed: wire.changed }
     }
 }
 
@@ -155,5 +193,31 @@ impl From<v1::Page> for Page {
             boot: types::BootId(page.boot),
             resume: page.more.then_some(page.resume),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn scan(prefix: &'static str, after: &'static str, records_max: u32) -> RangeRead {
+        v1::Scan { prefix: prefix.into(), after: after.into(), records_max, ..Default::default() }.into()
+    }
+
+    /// Guards against a scan that gets everything after a permitted cursor.
+    #[test]
+    fn a_cursor_does_not_widen_a_scan() {
+        for (prefix, after) in [("app/", "app/x"), ("", "app/x"), ("", ""), ("ap", "app/x"), ("b", "app/x")] {
+            assert_eq!(scan(prefix, after, 9).action(), Action::Read(prefix.as_bytes()), "after {after:?}");
+        }
+        assert_eq!(scan("", "", 0).action(), Action::Look);
+    }
+
+    /// Guards against a page that repeats the last key of the previous page, or skips the key after it.
+    #[test]
+    fn a_scan_continues_right_after_its_cursor() {
+        let range = scan("a", "ab", 9).query.range;
+        assert_eq!([&b"ab"[..], b"ab\0", b"ac", b"b"].map(|key| range.contains(key)), [false, true, true, false]);
+        assert_eq!(range.begins_after(), "ab");
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::convert::{Malformed, malformed, required};
 use crate::lifetimes::lifetime_to_wire;
-use crate::ranges::{RangeRead, check_range, page_limits};
+use crate::ranges::{RangeRead, check_range};
 use crate::v1;
 use bytes::Bytes;
 use types::access::Action;
@@ -11,8 +11,8 @@ use types::limits::{
     TRANSACTION_KEYS_MAX, TRANSACTION_RANGES_MAX, TTL_MAX, VALUE_BYTES_MAX,
 };
 use types::{
-    Condition, Fence, FencingToken, LeaseId, Lifetime, ListedRange, Mutation, MutationKind, OnFailure, PageQuery,
-    PartitionCount, PartitionId, RangePurpose, RecordKind, RequestId, Seq, Stamp, Transaction, TransactionOperation,
+    Condition, Fence, FencingToken, LeaseId, Lifetime, ListedRange, Mutation, MutationKind, OnFailure, PartitionCount,
+    PartitionId, RequestId, Seq, Stamp, Transaction, TransactionOperation,
 };
 
 /// # Errors
@@ -152,9 +152,7 @@ pub enum ClientOperation {
     Transact(Box<Transaction>, OnFailure, LogOutcome, Vec<ListedRange>, RequestId, Stamp),
     /// Reads several keys of one partition at the same instant. There is at least one key.
     Collect(Vec<Bytes>),
-    /// Reads a page of a partition's keys.
-    Scan(PartitionId, PageQuery, ExpiredKeys),
-    /// Reads a page of each of several partitions.
+    /// Reads a page of each of one or more partitions.
     ReadRange(Box<RangeRead>),
 }
 
@@ -165,15 +163,6 @@ pub enum LogOutcome {
     IfChanged,
     /// For a retry after a lost answer.
     Always,
-}
-
-/// P31 (expired keys): what a scan does with keys whose TTL is over. It never shows them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ExpiredKeys {
-    /// It waits until they are deleted.
-    Delete,
-    /// It leaves them out. Only for counts.
-    Skip,
 }
 
 impl ClientOperation {
@@ -188,7 +177,6 @@ impl ClientOperation {
             ClientOperation::Collect(keys) => {
                 count.partition_of(keys.first().expect("checked when the request arrived"))
             }
-            ClientOperation::Scan(partition, ..) => *partition,
             ClientOperation::ReadRange(read) => read.partitions.first().expect("checked when the request arrived").0,
         }
     }
@@ -200,14 +188,7 @@ impl ClientOperation {
             ClientOperation::Mutate(mutation, ..) => Action::Mutate(mutation),
             ClientOperation::Transact(transaction, ..) => Action::Transact(transaction),
             ClientOperation::Collect(keys) => Action::Collect(keys),
-            ClientOperation::Scan(_, query, _) => Action::Scan(query),
-            // Such pages only tell how many changes the partitions have had. Watches begin with them.
-            ClientOperation::ReadRange(read)
-                if read.query.records_max == 0 && read.query.purpose != RangePurpose::Check =>
-            {
-                Action::Look
-            }
-            ClientOperation::ReadRange(read) => Action::Read(&read.query.range.prefix),
+            ClientOperation::ReadRange(read) => read.action(),
         };
         std::iter::once(main).chain(self.ranges().iter().map(|listed| Action::Read(&listed.range.prefix)))
     }
@@ -220,7 +201,7 @@ impl ClientOperation {
     /// Whether the request may change data.
     pub fn changes(&self) -> bool {
         match self {
-            Self::Get(_) | Self::Collect(_) | Self::Scan(..) | Self::ReadRange(_) => false,
+            Self::Get(_) | Self::Collect(_) | Self::ReadRange(_) => false,
             ClientOperation::Mutate(..) => true,
             ClientOperation::Transact(transaction, ..) => !transaction.is_read_only(),
         }
@@ -238,7 +219,7 @@ impl ClientOperation {
         let tokens = self.fence().map_or(0, |fence| size_of_val(fence.others.as_slice()));
         tokens
             + match self {
-                Self::Get(_) | Self::Collect(_) | Self::Scan(..) | Self::ReadRange(_) => 0,
+                Self::Get(_) | Self::Collect(_) | Self::ReadRange(_) => 0,
                 ClientOperation::Mutate(mutation, ..) => {
                     mutation.key.len() + mutation.kind.value().map_or(0, Bytes::len)
                 }
@@ -255,7 +236,7 @@ impl ClientOperation {
     /// The fencing token, if the request has one.
     pub fn fence(&self) -> Option<&Fence> {
         match self {
-            Self::Get(_) | Self::Collect(_) | Self::Scan(..) | Self::ReadRange(_) => None,
+            Self::Get(_) | Self::Collect(_) | Self::ReadRange(_) => None,
             ClientOperation::Mutate(mutation, ..) => mutation.fence.as_ref(),
             ClientOperation::Transact(transaction, ..) => transaction.fence.as_ref(),
         }
@@ -264,7 +245,7 @@ impl ClientOperation {
     /// P28 (request IDs): the client's timestamp; reads have none.
     pub fn stamp(&self) -> Option<Stamp> {
         match self {
-            Self::Get(_) | Self::Collect(_) | Self::Scan(..) | Self::ReadRange(_) => None,
+            Self::Get(_) | Self::Collect(_) | Self::ReadRange(_) => None,
             ClientOperation::Mutate(_, _, stamp) | ClientOperation::Transact(.., stamp) => Some(*stamp),
         }
     }
@@ -294,10 +275,6 @@ impl ClientOperation {
                 }
                 keys.iter().try_for_each(|key| check_key(key))
             }
-            ClientOperation::Scan(_, query, _) if query.prefix.len().max(query.after.len()) > KEY_BYTES_MAX => {
-                Err(malformed(format!("the prefix or the cursor is longer than {KEY_BYTES_MAX} bytes")))
-            }
-            ClientOperation::Scan(..) => Ok(()),
             ClientOperation::ReadRange(read) => read.check(),
         }
     }
@@ -309,16 +286,6 @@ impl ClientOperation {
     pub fn to_wire(&self) -> v1::request::Operation {
         match self.clone() {
             ClientOperation::Get(key) => v1::request::Operation::Get(v1::Get { key }),
-            ClientOperation::Scan(partition, query, expired) => v1::request::Operation::Scan(v1::Scan {
-                partition: partition.0,
-                prefix: query.prefix,
-                after: query.after,
-                records_max: query.records_max as u32,
-                bytes_max: query.bytes_max as u32,
-                keys_only: query.names_only,
-                with_lifetimes: query.with_lifetimes,
-                for_count: expired == ExpiredKeys::Skip,
-            }),
             ClientOperation::Mutate(Mutation { key, kind, condition, fence }, id, stamp) => {
                 let fence = fence.as_ref().map(fence_to_wire);
                 let condition = (condition != Condition::None).then(|| condition.into());
@@ -367,7 +334,7 @@ impl ClientOperation {
             let log = if transact.log_outcome { LogOutcome::Always } else { LogOutcome::IfChanged };
             Ok(ClientOperation::Transact(Box::new(transact.try_into()?), on_failure, log, ranges, id, stamp))
         };
-        let operation = match required(operation, crate::error_texts::OPERATION)? {
+        let operation = match required(operation, "the operation")? {
             Wire::Transact(transact) => return transaction(transact, OnFailure::Continue, Vec::new()),
             Wire::TransactAllOrNothing(transact) => return transaction(transact, OnFailure::Cancel, Vec::new()),
             Wire::TransactWithRanges(v1::TransactWithRanges { transact, ranges }) => {
@@ -378,20 +345,7 @@ impl ClientOperation {
             Wire::ReadRange(read) => ClientOperation::ReadRange(Box::new(read.try_into()?)),
             Wire::Collect(collect) => ClientOperation::Collect(collect.keys),
             Wire::Get(get) => ClientOperation::Get(get.key),
-            Wire::Scan(scan) => {
-                let (records_max, bytes_max) = page_limits(scan.records_max, scan.bytes_max);
-                let query = PageQuery {
-                    kind: RecordKind::User,
-                    prefix: scan.prefix,
-                    after: scan.after,
-                    records_max,
-                    bytes_max,
-                    names_only: scan.keys_only,
-                    with_lifetimes: scan.with_lifetimes,
-                };
-                let expired = if scan.for_count { ExpiredKeys::Skip } else { ExpiredKeys::Delete };
-                ClientOperation::Scan(PartitionId(scan.partition), query, expired)
-            }
+            Wire::Scan(scan) => ClientOperation::ReadRange(Box::new(scan.into())),
             Wire::Put(put) => {
                 let condition = condition_from_wire(put.condition)?;
                 let (id, stamp) = identity(put.request)?;

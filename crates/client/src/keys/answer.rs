@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::keys::outcome::{CollectedKey, Found, Transacted, Written};
-use types::{FencingToken, NodeId, OperationResult, Page, RangePart, Seq, Term, Transaction};
+use types::{FencingToken, NodeId, OperationResult, RangePart, Seq, Term, Transaction};
 use wire::requests::ClientOperation;
 use wire::retries::AttemptOutcome;
 use wire::v1::response::Result as Wire;
@@ -13,7 +13,6 @@ use wire::{Malformed, v1};
 pub(crate) enum Answer {
     Written(Written),
     Found(Found),
-    Page(Page),
     RangeParts(Vec<RangePart>),
     NotFound,
     ConditionFailed(Option<Seq>),
@@ -36,7 +35,7 @@ impl Answer {
         operation: &ClientOperation,
         node: NodeId,
     ) -> Result<Answer, Malformed> {
-        use ClientOperation::{Collect, Get, Mutate, ReadRange, Scan, Transact};
+        use ClientOperation::{Collect, Get, Mutate, ReadRange, Transact};
         let answer = match (result, operation) {
             (Some(Wire::Found(found)), Get(_)) => Answer::Found(found_from_wire(found)),
             (Some(Wire::NotFound(_)), Get(_) | Mutate(..)) => Answer::NotFound,
@@ -55,7 +54,6 @@ impl Answer {
             (Some(Wire::Collected(collected)), Collect(_)) => {
                 Answer::Collected(collected.keys.into_iter().map(collected_key_from_wire).collect::<Result<_, _>>()?)
             }
-            (Some(Wire::Page(page)), Scan(..)) => Answer::Page(page.into()),
             (Some(Wire::RangeParts(range)), ReadRange(_)) => {
                 Answer::RangeParts(range.parts.into_iter().map(Into::into).collect())
             }

@@ -19,10 +19,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use types::{
-    Condition, ErrorCode, Fence, FencingToken, LeaseId, Lifetime, Mutation, MutationKind, Page, PageQuery, PartitionId,
-    RequestId, Stamp, View,
+    Condition, ErrorCode, Fence, FencingToken, LeaseId, Lifetime, Mutation, MutationKind, RequestId, Stamp, View,
 };
-use wire::requests::{ClientOperation, ExpiredKeys, check_key, check_value};
+use wire::requests::{ClientOperation, check_key, check_value};
 
 /// How a client behaves.
 #[derive(Clone, Debug)]
@@ -300,23 +299,6 @@ impl Client {
         match self.request(ClientOperation::Mutate(Mutation { key, kind, condition, fence }, id, stamp)).await? {
             Answer::Fenced(newest) => Err(Error::Fenced { token, newest }),
             answer => Ok(answer),
-        }
-    }
-
-    /// Reads one page of a partition's keys.
-    pub(crate) async fn page(&self, partition: PartitionId, query: PageQuery) -> Result<Page, Error> {
-        self.page_with(partition, query, ExpiredKeys::Delete).await
-    }
-
-    pub(crate) async fn page_with(
-        &self,
-        partition: PartitionId,
-        query: PageQuery,
-        expired: ExpiredKeys,
-    ) -> Result<Page, Error> {
-        match self.request(ClientOperation::Scan(partition, query, expired)).await? {
-            Answer::Page(page) => Ok(page),
-            other => Err(other.mismatch()),
         }
     }
 

@@ -5,9 +5,8 @@ use crate::keys::client::Client;
 use crate::keys::outcome::Found;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use types::limits::PAGE_BYTES_DEFAULT;
 use types::namespaces::{HEAD, ROOT};
-use types::{PageQuery, PartitionId, RecordKind, Seq};
+use types::{KeyRange, PartitionId, RangePurpose, RangeQuery, Seq};
 
 const PARTITIONS_AT_ONCE: usize = 64;
 
@@ -24,29 +23,30 @@ impl Client {
 
     /// Also returns a position of the partition that all of them include.
     pub(crate) async fn heads_in(&self, partition: PartitionId) -> Result<(Seq, Vec<(Bytes, Found)>), Error> {
-        let (mut position, mut heads, mut next) = (None, Vec::new(), Some(Bytes::new()));
-        // A namespace has thousands of keys, so each page has one, and the next skips the rest.
-        while let Some(after) = next {
-            let query = PageQuery {
-                kind: RecordKind::User,
-                prefix: ROOT.into(),
-                after,
-                records_max: 1,
-                bytes_max: PAGE_BYTES_DEFAULT,
-                names_only: true,
-                with_lifetimes: false,
-            };
-            let page = self.page(partition, query).await?;
-            position.get_or_insert(page.at);
-            next = page.resume;
-            let Some(key) = page.items.first().map(|item| &item.name) else { continue };
-            let Some(end) = key.iter().position(|byte| *byte == b'}') else { continue };
-            let head = Bytes::from([&key[..end], HEAD.as_bytes()].concat());
-            if *key <= head {
-                heads.extend(self.get(head.clone()).await?.map(|found| (head.clone(), found)));
+        let reader = self.range_reader();
+        // A namespace has thousands of keys, so each page has one, and the next page skips the rest.
+        let all = RangeQuery::new(KeyRange::of_prefix(ROOT.into()), RangePurpose::Scan);
+        let one_name = RangeQuery { records_max: 1, names_only: true, ..all };
+        let mut page = reader.page(partition, one_name.clone()).await?;
+        let position = page.at;
+        let mut heads = Vec::new();
+        loop {
+            let head = page.items.first().and_then(|item| head_from(&item.name));
+            if let Some(head) = &head
+                && let Some(found) = self.get(head.clone()).await?
+            {
+                heads.push((head.clone(), found));
             }
-            next = next.map(|resume| resume.max(head));
+            let Some(resume) = page.resume else { return Ok((position, heads)) };
+            let after = resume.max(head.unwrap_or_default());
+            page = reader.page(partition, one_name.continued(&after)).await?;
         }
-        Ok((position.unwrap_or_default(), heads))
     }
+}
+
+/// The key of the head of this key's namespace, unless the head comes before the key.
+fn head_from(key: &Bytes) -> Option<Bytes> {
+    let name_end = key.iter().position(|byte| *byte == b'}')?;
+    let head = Bytes::from([&key[..name_end], HEAD.as_bytes()].concat());
+    (*key <= head).then_some(head)
 }

@@ -1,89 +1,116 @@
-//! P74 (one request for each node): reads a page of each of many partitions.
+//! Reads of ranges: what scans, lists, counts and the initial values of watches have in common.
+//!
+//! ```text
+//! list ──► first_keys ─┐
+//! scan ────────────────┤
+//! prefixes ────────────┼──► pager ──► Source: a client, or the dispatcher of a storage node
+//! initial_values ──────┘
+//! ```
+//!
+//! Each of them is a [`RangeQuery`] that the [pager](crate::keys::pager) takes to all partitions of the range. They differ in which
+//! pages they ask for next, and in what they make of the pages.
 
 use crate::error::Error;
 use crate::keys::answer::Answer;
 use crate::keys::client::Client;
+use crate::keys::outcome::Found;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
-use std::collections::BTreeMap;
-use types::limits::RANGE_PARTITIONS_MAX;
-use types::{ErrorCode, KeyRange, PageQuery, PartitionId, RangePart, RangePurpose, RangeQuery, Seq};
-use wire::error_texts::is_unknown_operation;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use types::{ErrorCode, KeyRange, Page, PageItem, PartitionId, RangePart, RangeQuery, View};
 use wire::ranges::{RangeRead, check_range};
-use wire::requests::{ClientOperation, ExpiredKeys};
+use wire::requests::ClientOperation;
 
-/// How many requests are under way at a time, unless there are more nodes. A node reads one page after the other, and the last one
-/// must not time out.
-const REQUESTS_MAX: usize = 32;
+/// Sends the requests of a [`RangeReader`], and repeats each until it is settled.
+pub trait Source: Send + Sync {
+    /// The newest view that it knows.
+    fn view(&self) -> Arc<View>;
 
-/// How many records to ask of each partition, if the first `wanted` of all are needed. Seldom does one have more of them.
-pub(crate) fn share_of(wanted: usize, partitions: usize) -> usize {
-    wanted.min(wanted.saturating_mul(2) / partitions + 4)
+    /// Asks the primary of the first partition. The answer may lack some of the partitions.
+    fn read_range(&self, read: RangeRead) -> BoxFuture<'_, Result<Vec<RangePart>, Error>>;
+
+    /// As [`Client::get`].
+    fn read_key(&self, key: Bytes) -> BoxFuture<'_, Result<Option<Found>, Error>>;
+
+    /// A number from 0 to 1, for the length of a pause.
+    fn random(&self) -> f64;
+}
+
+/// Reads ranges from a [`Source`]. Cheap to clone.
+#[derive(Clone)]
+pub struct RangeReader {
+    pub(super) source: Arc<dyn Source>,
+    pub(super) hides_namespaces: bool,
+}
+
+impl RangeReader {
+    /// A reader that shows all keys.
+    pub fn new(source: impl Source + 'static) -> RangeReader {
+        RangeReader { source: Arc::new(source), hides_namespaces: false }
+    }
+
+    /// As [`Client::hiding_namespaces`].
+    #[must_use]
+    pub fn hiding_namespaces(self) -> RangeReader {
+        RangeReader { hides_namespaces: true, ..self }
+    }
+
+    /// The keys with a prefix, as this reader sees them.
+    pub(super) fn range_of(&self, prefix: Bytes) -> KeyRange {
+        KeyRange { hides_namespaces: self.hides_namespaces, ..KeyRange::of_prefix(prefix) }
+    }
+
+    /// The partitions that can have keys of the range, in ascending order. There is at least one.
+    pub(super) fn partitions_of(&self, range: &KeyRange) -> Vec<PartitionId> {
+        self.source.view().partition_count.partitions_of_prefix(&range.prefix).collect()
+    }
+
+    /// One page of one partition.
+    pub(super) async fn page(&self, partition: PartitionId, query: RangeQuery) -> Result<Page, Error> {
+        let parts = self.source.read_range(RangeRead::of_partition(partition, query)).await?;
+        let part = parts.into_iter().find(|part| part.partition == partition);
+        Ok(part.ok_or_else(no_partition_answered)?.page)
+    }
+
+    /// Reads a value that was too long for its page. `None` if the key has changed since the page was read.
+    pub(super) async fn long_value(&self, item: &PageItem) -> Result<Option<Bytes>, Error> {
+        let found = self.source.read_key(item.name.clone()).await?;
+        Ok(found.filter(|found| found.version == item.seq).map(|found| found.value))
+    }
+}
+
+/// A node that can serve none of the partitions must refuse the request.
+pub(super) fn no_partition_answered() -> Error {
+    let message = "a node has answered for none of the partitions that it was asked for".to_owned();
+    Error::NotDone { code: ErrorCode::Internal, message }
 }
 
 impl Client {
-    /// The keys with a prefix, as this client sees them.
-    pub(crate) fn range_of(&self, prefix: Bytes) -> KeyRange {
-        let mut range = KeyRange::of_prefix(prefix);
-        range.hides_namespaces = self.hides_namespaces;
-        range
+    pub(super) fn range_reader(&self) -> RangeReader {
+        RangeReader { source: Arc::new(self.clone()), hides_namespaces: self.hides_namespaces }
+    }
+}
+
+impl Source for Client {
+    fn view(&self) -> Arc<View> {
+        Client::view(self)
     }
 
-    /// One part for each of these partitions, in no particular order.
-    pub(crate) async fn read_partitions(
-        &self,
-        query: &RangeQuery,
-        partitions: &[PartitionId],
-    ) -> Result<Vec<RangePart>, Error> {
-        self.read_from(query, partitions.iter().map(|id| (*id, Seq(0))).collect()).await
-    }
-
-    /// The same with the position that a [check](RangePurpose::Check) needs of each.
-    pub(crate) async fn read_from(
-        &self,
-        query: &RangeQuery,
-        mut open: BTreeMap<PartitionId, Seq>,
-    ) -> Result<Vec<RangePart>, Error> {
-        check_range(&query.range).map_err(|error| Error::Invalid(error.to_string()))?;
-        let mut parts = Vec::with_capacity(open.len());
-        while !open.is_empty() {
-            let (view, mut by_primary) = (self.view(), BTreeMap::<_, Vec<_>>::new());
-            for (id, at) in &open {
-                by_primary.entry(view.configuration(*id).and_then(|it| it.primary())).or_default().push((*id, *at));
+    fn read_range(&self, read: RangeRead) -> BoxFuture<'_, Result<Vec<RangePart>, Error>> {
+        Box::pin(async {
+            check_range(&read.query.range).map_err(|error| Error::Invalid(error.to_string()))?;
+            match self.request(ClientOperation::ReadRange(Box::new(read))).await? {
+                Answer::RangeParts(parts) => Ok(parts),
+                other => Err(other.mismatch()),
             }
-            let groups = by_primary.values().flat_map(|of_node| of_node.chunks(RANGE_PARTITIONS_MAX));
-            let reads: Vec<_> = groups.map(|group| self.read_group(query, group)).collect();
-            let answered = stream::iter(reads).buffer_unordered(REQUESTS_MAX.max(by_primary.len()));
-            let (before, answered) = (parts.len(), answered.try_concat().await?);
-            parts.extend(answered.into_iter().filter(|part: &RangePart| open.remove(&part.partition).is_some()));
-            if parts.len() == before {
-                let message = "a node has answered for none of the partitions that it was asked for".to_owned();
-                return Err(Error::NotDone { code: ErrorCode::Internal, message });
-            }
-        }
-        Ok(parts)
+        })
     }
 
-    /// Some of the partitions may be missing in the answer.
-    async fn read_group(&self, query: &RangeQuery, group: &[(PartitionId, Seq)]) -> Result<Vec<RangePart>, Error> {
-        let read = RangeRead { query: query.clone(), partitions: group.to_vec() };
-        match self.request(ClientOperation::ReadRange(Box::new(read))).await {
-            Ok(Answer::RangeParts(parts)) => Ok(parts),
-            Ok(other) => Err(other.mismatch()),
-            Err(Error::Invalid(why)) if is_unknown_operation(ErrorCode::Invalid, &why) => {
-                let old = query.to_page_query().ok_or(Error::Invalid(why))?;
-                let reads: Vec<_> =
-                    group.iter().map(|(id, _)| self.read_at_old_node(query, old.clone(), *id)).collect();
-                Box::pin(stream::iter(reads).buffer_unordered(REQUESTS_MAX).try_collect()).await
-            }
-            Err(error) => Err(error),
-        }
+    fn read_key(&self, key: Bytes) -> BoxFuture<'_, Result<Option<Found>, Error>> {
+        Box::pin(self.get(key))
     }
 
-    async fn read_at_old_node(&self, query: &RangeQuery, old: PageQuery, id: PartitionId) -> Result<RangePart, Error> {
-        let expired = if query.purpose == RangePurpose::Count { ExpiredKeys::Skip } else { ExpiredKeys::Delete };
-        let mut page = self.page_with(id, old, expired).await?;
-        page.items.retain(|item| query.range.contains(&item.name));
-        Ok(RangePart::new(id, page))
+    fn random(&self) -> f64 {
+        self.views().random()
     }
 }

@@ -141,7 +141,7 @@ impl<'a> RetriedRequest<'a> {
 
     /// How long the next attempt waits for its answer.
     fn patience(&self) -> Duration {
-        let is_page = matches!(self.operation, ClientOperation::Scan(..) | ClientOperation::ReadRange(_));
+        let is_page = matches!(self.operation, ClientOperation::ReadRange(_));
         let factor = if is_page { PAGE_TIME_FACTOR } else { self.operation.time_factor() };
         self.attempt_timeout().saturating_mul(factor)
     }
@@ -360,9 +360,6 @@ impl<'a> RetriedRequest<'a> {
             return Error::Unknown { message };
         }
         match code {
-            code if wire::error_texts::is_unknown_operation(code, &message) => {
-                Error::Invalid(format!("a storage node is too old for this request; upgrade it ({message})"))
-            }
             ErrorCode::Invalid => Error::Invalid(message),
             code => Error::NotDone { code, message },
         }

@@ -21,21 +21,18 @@
 
 use crate::error::Error;
 use crate::keys::client::Client;
-use crate::keys::ranges::share_of;
+use crate::keys::pager::{PageSize, Pager};
+use crate::keys::ranges::RangeReader;
 use bytes::Bytes;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
-use tokio::task::JoinSet;
 use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX, VALUE_BYTES_MAX};
-use types::{ErrorCode, Lifetime, Page, PageItem, PageQuery, PartitionId, RangePart, RangeQuery, RecordKind, Seq};
+use types::{ErrorCode, Lifetime, PageItem, PartitionId, RangePart, RangePurpose, RangeQuery, Seq};
 
-/// How many pages are requested at a time. A node reads one after the other, and the last one must not time out.
-const REQUESTS_MAX: usize = 32;
 /// The first key is known when every partition has answered. So the first pages are for about this many keys in all,
 /// and later ones grow.
 const FIRST_RECORDS: usize = 512;
 const PAGE_GROWTH: usize = 8;
-const PAGE_BYTES_MIN: usize = 256;
 /// The nodes look up each lifetime, which delays other requests.
 pub(crate) const PAGE_RECORDS_WITH_LIFETIMES: usize = 256;
 
@@ -92,69 +89,36 @@ impl ScanItem {
 /// A running scan. Call [`Scan::next`] until it returns `None`.
 pub struct Scan {
     client: Client,
-    options: ScanOptions,
-    page_bytes: usize,
-    returned: u64,
-    partitions: Vec<PartitionPages>,
-    /// The next key of each partition that has one here, with the partition's index.
-    heads: BinaryHeap<Reverse<(Bytes, usize)>>,
-    /// How many partitions have no key here but are not finished. The merge has to wait for them.
-    missing: usize,
-    /// Partitions whose next page has to be requested.
-    to_request: VecDeque<usize>,
-    /// Tasks, so that their answers are taken in time while the caller is busy.
-    requests: JoinSet<PageResult>,
-    /// `None` once the first pages are here.
-    first_pages: Option<JoinSet<Result<Vec<RangePart>, Error>>>,
+    reader: RangeReader,
+    merge: Merge,
+    /// How many more keys the limit allows.
+    keys_left: u64,
     /// The next item; its value may still have to be fetched.
     next: Option<PageItem>,
-}
-
-/// A partition's index, the key after which its page begins, and the page.
-type PageResult = (usize, Bytes, Result<Page, Error>);
-
-#[derive(Debug)]
-struct PartitionPages {
-    id: PartitionId,
-    /// Of the last page.
-    records_max: usize,
-    items: VecDeque<PageItem>,
-    /// The next page is requested when only this many items are left.
-    refill_at: usize,
-    /// The key after which the next page begins. `None` if that page was already requested or does not exist.
-    resume: Option<Bytes>,
-    is_finished: bool,
 }
 
 impl Client {
     /// Scans all keys with a prefix, in byte order. It is no snapshot: see [`Client::list`]. Nothing is requested before the first [`Scan::next`].
     pub fn scan(&self, options: ScanOptions) -> Scan {
-        let ids: Vec<_> = self.view().partition_count.partitions_of_prefix(&options.prefix).collect();
-        let count = ids.len();
-        let page_bytes = (options.memory_bytes_max / 2 / count).clamp(PAGE_BYTES_MIN, PAGE_BYTES_DEFAULT);
-        let wanted = options.limit.map_or(FIRST_RECORDS, |limit| limit.min(FIRST_RECORDS as u64) as usize);
-        let records_max = share_of(wanted, count);
-        let partition = |id| PartitionPages {
-            id,
-            records_max,
-            items: VecDeque::new(),
-            refill_at: 0,
-            resume: None,
-            is_finished: false,
+        let reader = self.while_progressing().range_reader();
+        let range = reader.range_of(options.prefix).after(&options.after);
+        let partitions = reader.partitions_of(&range);
+
+        let keys_left = options.limit.unwrap_or(u64::MAX);
+        let limit = usize::try_from(keys_left).unwrap_or(usize::MAX);
+        let first_size = PageSize::share_of(limit.min(FIRST_RECORDS), options.memory_bytes_max / 2, partitions.len());
+        let page_records = if options.with_lifetimes { PAGE_RECORDS_WITH_LIFETIMES } else { PAGE_RECORDS_MAX };
+        let query = RangeQuery {
+            records_max: limit.min(page_records),
+            bytes_max: first_size.bytes.min(PAGE_BYTES_DEFAULT),
+            names_only: options.keys_only,
+            with_lifetimes: options.with_lifetimes,
+            ..RangeQuery::new(range, RangePurpose::Scan)
         };
-        Scan {
-            client: self.while_progressing(),
-            options,
-            page_bytes,
-            returned: 0,
-            partitions: ids.into_iter().map(partition).collect(),
-            heads: BinaryHeap::new(),
-            missing: count,
-            to_request: VecDeque::new(),
-            first_pages: Some(JoinSet::new()),
-            requests: JoinSet::new(),
-            next: None,
-        }
+
+        let pager = Pager::new(&reader, query, &partitions, first_size);
+        let merge = Merge::new(pager, &partitions, first_size.records);
+        Scan { client: self.clone(), reader, merge, keys_left, next: None }
     }
 }
 
@@ -165,137 +129,122 @@ impl Scan {
     /// As [`Client::get`]. Calling `next` again continues the scan and repeats the failed request.
     pub async fn next(&mut self) -> Result<Option<ScanItem>, Error> {
         self.client.check_outside_function()?;
-        loop {
-            if self.options.limit.is_some_and(|limit| self.returned >= limit) {
-                return Ok(None);
+        while self.keys_left > 0 {
+            if self.next.is_none() {
+                self.next = self.merge.next().await?;
             }
-            if let Some(item) = self.next.clone() {
-                let item = self.with_value(item).await?;
-                self.next = None;
-                if item.is_some() {
-                    self.returned += 1;
-                    return Ok(item);
-                }
+            let Some(item) = self.next.clone() else { break };
+            let item = self.with_value(item).await?;
+            self.next = None;
+            if let Some(item) = item {
+                self.keys_left -= 1;
+                return Ok(Some(ScanItem::of(item)));
             }
-            self.read_first_pages().await?;
-            self.request_pages();
-            if self.missing > 0 {
-                self.receive_page().await?;
-                continue;
-            }
-            let Some(Reverse((_, index))) = self.heads.pop() else { return Ok(None) };
-            self.next = self.take_item(index);
         }
-    }
-
-    /// Takes the first item of a partition whose head was just removed from `heads`.
-    fn take_item(&mut self, index: usize) -> Option<PageItem> {
-        let partition = &mut self.partitions[index];
-        let item = partition.items.pop_front();
-        if let Some(next) = partition.items.front() {
-            self.heads.push(Reverse((next.name.clone(), index)));
-        } else if !partition.is_finished {
-            self.missing += 1;
-        }
-        if partition.items.len() == partition.refill_at && partition.resume.is_some() {
-            self.to_request.push_back(index);
-        }
-        item
+        Ok(None)
     }
 
     /// Fetches the item's value if it did not fit into the page. Returns `None` if the key was deleted meanwhile.
-    async fn with_value(&mut self, item: PageItem) -> Result<Option<ScanItem>, Error> {
-        if item.value.is_some() || self.options.keys_only {
-            return Ok(Some(ScanItem::of(item)));
+    async fn with_value(&self, item: PageItem) -> Result<Option<PageItem>, Error> {
+        let RangeQuery { names_only, with_lifetimes, .. } = *self.merge.pager.query();
+        if item.value.is_some() || names_only {
+            return Ok(Some(item));
         }
-        // A page with this key alone. Unlike a read, it also tells the lifetime.
-        let query = PageQuery {
-            prefix: item.name.clone(),
-            records_max: 1,
-            bytes_max: VALUE_BYTES_MAX,
-            ..self.query(Bytes::new())
-        };
+        if let Some(value) = self.reader.long_value(&item).await? {
+            return Ok(Some(PageItem { value: Some(value), ..item }));
+        }
+        // The key has changed, and perhaps its lifetime too. A page with this key alone tells both.
         let partition = self.client.view().partition_of(&item.name);
-        let page = self.client.page(partition, query).await?;
-        Ok(page.items.into_iter().find(|found| found.name == item.name).map(ScanItem::of))
+        let query = RangeQuery { bytes_max: VALUE_BYTES_MAX, with_lifetimes, ..RangeQuery::of_key(item.name) };
+        Ok(self.reader.page(partition, query).await?.items.pop())
+    }
+}
+
+/// Puts the pages of all partitions into one order, and asks for each next page before it is needed.
+struct Merge {
+    pager: Pager,
+    /// One for each partition, in ascending order and without gaps.
+    queues: Vec<Queue>,
+    /// The first key of each queue that has one, with the queue's index.
+    first_keys: BinaryHeap<Reverse<(Bytes, usize)>>,
+    /// How many queues are empty although their partition may have more keys. The merge has to wait for them.
+    awaited: usize,
+}
+
+/// The items of one partition that have arrived, and are not handed out yet.
+struct Queue {
+    partition: PartitionId,
+    items: VecDeque<PageItem>,
+    /// The size of the page that was requested last.
+    page_records: usize,
+    /// The next page is requested when only this many items are left.
+    refill_at: usize,
+    has_last_page: bool,
+}
+
+impl Merge {
+    fn new(pager: Pager, partitions: &[PartitionId], page_records: usize) -> Merge {
+        let empty_queue = |&partition: &PartitionId| Queue {
+            partition,
+            items: VecDeque::new(),
+            page_records,
+            refill_at: 0,
+            has_last_page: false,
+        };
+        let queues = partitions.iter().map(empty_queue).collect();
+        Merge { pager, queues, first_keys: BinaryHeap::new(), awaited: partitions.len() }
     }
 
-    fn query(&self, after: Bytes) -> PageQuery {
-        let most = if self.options.with_lifetimes { PAGE_RECORDS_WITH_LIFETIMES } else { PAGE_RECORDS_MAX };
-        let records_max = self.options.limit.map_or(most, |limit| usize::try_from(limit).unwrap_or(most).min(most));
-        PageQuery {
-            kind: RecordKind::User,
-            prefix: self.options.prefix.clone(),
-            after,
-            records_max,
-            bytes_max: self.page_bytes,
-            names_only: self.options.keys_only,
-            with_lifetimes: self.options.with_lifetimes,
+    /// The item with the least key. Safe to cancel.
+    async fn next(&mut self) -> Result<Option<PageItem>, Error> {
+        self.pager.send();
+        while self.awaited > 0 {
+            let parts = self.pager.next().await?.ok_or_else(never_requested)?;
+            parts.into_iter().for_each(|part| self.add_page(part));
+            self.pager.send();
+        }
+        let Some(Reverse((_, index))) = self.first_keys.pop() else { return Ok(None) };
+        Ok(self.take_first(index))
+    }
+
+    fn add_page(&mut self, RangePart { partition, page, .. }: RangePart) {
+        let index = (partition.0 - self.queues[0].partition.0) as usize;
+        let queue = &mut self.queues[index];
+        let was_awaited = queue.items.is_empty();
+        queue.has_last_page = page.resume.is_none();
+        queue.items.extend(page.items);
+        queue.refill_at = queue.items.len() / 2;
+        if was_awaited {
+            self.awaited -= 1;
+            self.enter_first_key(index);
+        }
+        // All keys of a page may have been deleted or hidden.
+        self.refill_if_due(index);
+    }
+
+    /// Takes the first item of a queue whose key was just removed from `first_keys`.
+    fn take_first(&mut self, index: usize) -> Option<PageItem> {
+        let item = self.queues[index].items.pop_front();
+        self.enter_first_key(index);
+        self.refill_if_due(index);
+        item
+    }
+
+    /// Lets the queue's first key take part in the merge, or makes the merge wait for one.
+    fn enter_first_key(&mut self, index: usize) {
+        let queue = &self.queues[index];
+        match queue.items.front() {
+            Some(first) => self.first_keys.push(Reverse((first.name.clone(), index))),
+            None if queue.has_last_page => {}
+            None => self.awaited += 1,
         }
     }
 
-    async fn read_first_pages(&mut self) -> Result<(), Error> {
-        if self.first_pages.is_none() {
-            return Ok(());
-        }
-        let mut query = RangeQuery::from(self.query(self.options.after.clone()));
-        query.records_max = query.records_max.min(self.partitions[0].records_max);
-        let (client, ids) = (self.client.clone(), Vec::from_iter(self.partitions.iter().map(|pages| pages.id)));
-        let (first, request) = (ids[0], self.first_pages.get_or_insert_default());
-        if request.is_empty() {
-            request.spawn(async move { client.read_partitions(&query, &ids).await });
-        }
-        for part in request.join_next().await.and_then(Result::ok).ok_or_else(never_requested)?? {
-            self.add_page((part.partition.0 - first.0) as usize, part.page);
-        }
-        self.first_pages = None;
-        Ok(())
-    }
-
-    fn request_pages(&mut self) {
-        while self.requests.len() < REQUESTS_MAX
-            && let Some(index) = self.to_request.pop_front()
-        {
-            let Some(after) = self.partitions[index].resume.take() else { continue };
-            let mut query = self.query(after.clone());
-            let pages = &mut self.partitions[index];
-            query.records_max = query.records_max.min(pages.records_max * PAGE_GROWTH);
-            pages.records_max = query.records_max;
-            let (client, partition) = (self.client.clone(), pages.id);
-            let page = async move { (index, after, client.page(partition, query).await) };
-            self.requests.spawn(page);
-        }
-    }
-
-    async fn receive_page(&mut self) -> Result<(), Error> {
-        let (index, after, page) = self.requests.join_next().await.and_then(Result::ok).ok_or_else(never_requested)?;
-        if page.is_err() {
-            self.partitions[index].resume = Some(after);
-            self.to_request.push_front(index);
-        }
-        self.add_page(index, page?);
-        Ok(())
-    }
-
-    fn add_page(&mut self, index: usize, mut page: Page) {
-        let partition = &mut self.partitions[index];
-        if self.client.hides_namespaces {
-            page.hide_namespaces(&self.options.prefix);
-        }
-        let was_empty = partition.items.is_empty();
-        partition.is_finished = page.resume.is_none();
-        partition.resume = page.resume;
-        partition.items.extend(page.items);
-        partition.refill_at = partition.items.len() / 2;
-        match partition.items.front() {
-            Some(first) if was_empty => {
-                self.heads.push(Reverse((first.name.clone(), index)));
-                self.missing -= 1;
-            }
-            None if partition.is_finished => self.missing -= 1,
-            // All keys of this page were deleted, so the merge needs the next page.
-            None => self.to_request.push_front(index),
-            Some(_) => {}
+    fn refill_if_due(&mut self, index: usize) {
+        let queue = &mut self.queues[index];
+        if queue.items.len() == queue.refill_at {
+            queue.page_records = queue.page_records.saturating_mul(PAGE_GROWTH);
+            self.pager.read_on(queue.partition, queue.page_records);
         }
     }
 }

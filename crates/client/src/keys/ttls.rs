@@ -5,8 +5,7 @@ use crate::keys::client::Client;
 use bytes::Bytes;
 use std::time::Duration;
 use types::{
-    Condition, Edit, Excerpt, LeaseId, Lifetime, OnlyIf, OperationResult, PageQuery, RecordKind, Transaction,
-    TransactionOperation,
+    Condition, Edit, Excerpt, LeaseId, Lifetime, OnlyIf, OperationResult, RangeQuery, Transaction, TransactionOperation,
 };
 use wire::requests::check_key;
 
@@ -41,17 +40,10 @@ impl Client {
         let key = key.into();
         check_key(&key).map_err(Error::invalid)?;
         // A page tells the time that is left, so the clock of this machine doesn't matter.
-        let query = PageQuery {
-            kind: RecordKind::User,
-            prefix: key.clone(),
-            after: Bytes::new(),
-            records_max: 1,
-            bytes_max: types::limits::PAGE_BYTES_DEFAULT,
-            names_only: true,
-            with_lifetimes: true,
-        };
-        let page = self.page(self.view().partition_of(&key), query).await?;
-        Ok(page.items.into_iter().find(|item| item.name == key).map(|item| Ttl::of_remaining(item.lifetime)))
+        let partition = self.view().partition_of(&key);
+        let query = RangeQuery { names_only: true, with_lifetimes: true, ..RangeQuery::of_key(key) };
+        let page = self.range_reader().page(partition, query).await?;
+        Ok(page.items.first().map(|item| Ttl::of_remaining(item.lifetime)))
     }
 
     /// Lets a key live for `ttl` from now, or with `None` forever. Returns whether the key exists.

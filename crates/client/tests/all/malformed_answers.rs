@@ -20,6 +20,8 @@ fn answers() -> Vec<Option<Answer>> {
         || v1::CollectedKey { found: Some(v1::collected_key::Found::Absent(v1::Absence { since: Some(u64::MAX) })) };
     let item = |key: &'static str| v1::Item { key: key.into(), version: u64::MAX, ..Default::default() };
     let page = |items, more| v1::Page { items, at: u64::MAX, more, ..Default::default() };
+    let unordered = || page(vec![item("z"), item("a"), item("")], false);
+    let part = |partition| v1::RangePart { partition, page: Some(unordered()), count: u64::MAX, changed: true };
     vec![
         None,
         Some(Answer::Written(v1::Written { version: u64::MAX, replaced: true, durable_on: u32::MAX, term: u64::MAX })),
@@ -27,7 +29,9 @@ fn answers() -> Vec<Option<Answer>> {
         Some(Answer::ConditionFailed(v1::ConditionFailed { present: false, version: u64::MAX })),
         Some(Answer::Error(v1::Error { code: i32::MAX as u32, message: "\u{1b}[2J\n".repeat(9) })),
         Some(Answer::Fenced(v1::WriteFenced { newest: u64::MAX })),
-        Some(Answer::Page(page(vec![item("z"), item("a"), item("")], false))),
+        Some(Answer::Page(page(vec![item("a")], false))),
+        Some(Answer::RangeParts(v1::RangeParts { parts: vec![] })),
+        Some(Answer::RangeParts(v1::RangeParts { parts: vec![part(u32::MAX), part(0), part(0)] })),
         Some(Answer::Transacted(transacted(true, vec![]))),
         Some(Answer::Transacted(transacted(true, vec![step(None)]))),
         Some(Answer::Transacted(transacted(false, vec![one(), one(), one()]))),

@@ -57,7 +57,7 @@ impl Listing {
         if let Some(tag) = count.tag_of_prefix(&prefix) {
             // If nothing changes in the range from here to the commit, all pages between show the same keys.
             let at = gateway.position(count.partition_of(&prefix)).await?;
-            range = at.map(|at| (prefix.slice_ref(tag), ListedRange::new(KeyRange::of_prefix(prefix.clone()), at)));
+            range = Some((prefix.slice_ref(tag), ListedRange::new(KeyRange::of_prefix(prefix.clone()), at)));
         }
         match all_keys::run(gateway, task, arguments).await {
             error @ Reply::Error(_) => Err(error),

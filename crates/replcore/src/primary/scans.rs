@@ -78,7 +78,7 @@ impl Scans {
     pub(super) fn begin(&mut self, local: &mut LocalReplica, handle: RequestHandle, scan: Scan) {
         let query = scan.query.clone();
         if query.records_max == 0 {
-            let resume = Some(query.to_page_query().map(|query| query.after).unwrap_or_default());
+            let resume = Some(query.range.begins_after());
             return local.outbox.reply(handle, Answer::Page(local.data.empty_page(resume)));
         }
         self.reading.insert(handle, Scan { begun: None, ..scan });
@@ -87,8 +87,8 @@ impl Scans {
 
     /// Begins to read a page of hidden records for the primary itself.
     pub(super) fn begin_own(&mut self, local: &mut LocalReplica, term: Term, kind: RecordKind, after: &[u8]) {
-        let mut query = RangeQuery::new(KeyRange::default().after(after), RangePurpose::Scan);
-        (query.kind, query.records_max, query.bytes_max) = (kind, OWN_PAGE_RECORDS, OWN_PAGE_BYTES);
+        let query = RangeQuery::new(KeyRange::default().after(after), RangePurpose::Scan);
+        let query = RangeQuery { kind, records_max: OWN_PAGE_RECORDS, bytes_max: OWN_PAGE_BYTES, ..query };
         self.begin(local, RequestHandle::own(term, kind), Scan::new(query));
     }
 

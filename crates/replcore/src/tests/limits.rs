@@ -4,8 +4,8 @@ use super::single_replica::SingleReplica;
 use crate::{Answer, Body, Effect, Event, RequestHandle, TransactionBody, TransactionMessage, TransactionProposal};
 use bytes::Bytes;
 use types::{
-    AttemptId, ErrorCode, PageQuery, PartitionId, RecordKind, RequestId, Seq, Stamp, Term, TransactionOperation,
-    TransactionPart,
+    AttemptId, ErrorCode, KeyRange, PartitionId, RangePurpose, RangeQuery, RequestId, Seq, Stamp, Term,
+    TransactionOperation, TransactionPart,
 };
 
 impl SingleReplica {
@@ -271,16 +271,9 @@ fn a_page_contains_as_many_items_as_fit() {
     for (bytes_max, names_only, count) in
         [(100, false, 1), (2 * item - 1, false, 1), (2 * item, false, 2), (4 * item, false, 4), (2 * item, true, 4)]
     {
-        let query = PageQuery {
-            kind: RecordKind::User,
-            prefix: Bytes::new(),
-            after: Bytes::new(),
-            records_max: 10,
-            bytes_max,
-            names_only,
-            with_lifetimes: false,
-        };
-        let mut effects = node.step(Event::ReadPage { handle: RequestHandle(1), query: query.into() });
+        let query = RangeQuery::new(KeyRange::default(), RangePurpose::Scan);
+        let query = RangeQuery { records_max: 10, bytes_max, names_only, ..query };
+        let mut effects = node.step(Event::ReadPage { handle: RequestHandle(1), query });
         effects.extend(node.step(Event::Flush));
         assert!(effects.iter().any(|e| matches!(e, Effect::ScanState { handle: RequestHandle(1), .. })));
         let scanned = Event::Scanned { handle: RequestHandle(1), applied: Seq(0), records: Vec::new(), ended: true };

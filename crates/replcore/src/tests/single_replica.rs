@@ -9,8 +9,8 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use types::{
-    Batch, Condition, Configuration, Entry, EntryId, Epoch, ErrorCode, Generation, Mutation, MutationKind, NodeId,
-    PageQuery, PartitionId, Record, RecordKey, RecordKind, RequestId, Seq, Stamp, Term,
+    Batch, Condition, Configuration, Entry, EntryId, Epoch, ErrorCode, Generation, KeyRange, Mutation, MutationKind,
+    NodeId, PartitionId, RangePurpose, RangeQuery, Record, RecordKey, RecordKind, RequestId, Seq, Stamp, Term,
 };
 
 /// A replica with a state that is always empty.
@@ -550,16 +550,8 @@ fn a_scan_that_finds_damage_is_answered() {
         }
     }
     let (mut node, handle) = (SingleReplica::serving(None), RequestHandle(1));
-    let query = PageQuery {
-        kind: RecordKind::User,
-        prefix: Bytes::new(),
-        after: Bytes::new(),
-        records_max: 10,
-        bytes_max: 1000,
-        names_only: false,
-        with_lifetimes: true,
-    };
-    node.step(Event::ReadPage { handle, query: query.into() });
+    let query = RangeQuery { with_lifetimes: true, ..RangeQuery::new(KeyRange::default(), RangePurpose::Scan) };
+    node.step(Event::ReadPage { handle, query });
     node.step(Event::Flush);
     node.receive(2, 2, Body::Confirmed { nonce: 1, promises: PromiseCount::default() });
     let records = vec![("k".into(), Record { seq: Seq(1), value: "v".into() })];

@@ -135,7 +135,6 @@ fn key_of(operation: &ClientOperation, partitions: PartitionCount) -> Option<&By
         ClientOperation::Mutate(mutation, ..) => Some(&mutation.key),
         ClientOperation::Transact(transaction, ..) => transaction.first_key(),
         ClientOperation::Collect(keys) => keys.first(),
-        ClientOperation::Scan(_, query, _) => Some(&query.prefix).filter(has_tag),
         ClientOperation::ReadRange(read) => Some(&read.query.range.prefix).filter(has_tag),
     }
 }

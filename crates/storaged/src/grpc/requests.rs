@@ -61,6 +61,9 @@ pub(super) async fn dispatch(
     let mut by_shard: ByShard = (0..node.shards.count()).map(|_| Vec::new()).collect();
     for (index, request) in batch.requests.into_iter().enumerate() {
         let number = request.number;
+        if is_scan(&request) {
+            outbox.expect_page(number);
+        }
         let too_many =
             || (ErrorCode::Overloaded, format!("a batch has at most {PENDING_MAX} requests; nothing was done"));
         let request = match if index < PENDING_MAX { decode(request) } else { Err(too_many()) } {
@@ -136,6 +139,7 @@ async fn send(node: &AcceptedNode, outbox: &Arc<ClientOutbox>, by_shard: ByShard
 /// Serves a unary call. The caller must keep the returned memory reservation until the response is sent.
 pub(super) async fn call(admission: &Admission, principal: &Principal, request: v1::Request) -> (v1::Response, Held) {
     let (number, _request_memory) = (request.number, REQUESTS.take(request_bytes(&request)));
+    let wants_page = is_scan(&request);
     let (response, memory) = match decode(request) {
         Ok(request) => {
             let _reserved = CALLS.reserve(answer_bytes_max(&request.operation)).await;
@@ -145,8 +149,13 @@ pub(super) async fn call(admission: &Admission, principal: &Principal, request: 
         }
         Err((code, why)) => (admission.refusal(code, &why), CALLS.take(0)),
     };
+    let response = if wants_page { responses::for_scan(response) } else { response };
     let epoch = admission.node().map_or(0, |node| node.view.borrow().epoch.0);
     (v1::Response { epoch, ..responses::to_wire(number, response) }, memory)
+}
+
+fn is_scan(request: &v1::Request) -> bool {
+    matches!(request.operation, Some(v1::request::Operation::Scan(_)))
 }
 
 /// Approximate bytes of memory that a pending request takes. Most reads count as 0, so that a flood of writes doesn't hold them up.

@@ -2,11 +2,12 @@
 
 use crate::messaging::outbox::client::ClientOutbox;
 use dispatcher::memory::Held;
-use dispatcher::{Failure, Response, ResponseSlot};
+use dispatcher::{Failure, Response, ResponseSlot, is_repeatable_read};
 use parking_lot::Mutex;
 use replcore::{Answer, Gathering};
 use std::sync::Arc;
 use types::{ErrorCode, NodeId, PartitionId, View};
+use wire::requests::ClientOperation;
 
 #[derive(Debug)]
 pub(crate) enum ReplyTo {
@@ -25,17 +26,21 @@ pub(crate) struct Whole {
     /// `None` once it is answered.
     reply_to: Option<ReplyTo>,
     memory: Held,
+    /// The request has reserved memory for its answer. Otherwise a page is left out if the client has no room for it.
+    is_reserved: bool,
 }
 
 impl Whole {
-    pub(crate) fn new(reply_to: ReplyTo, gathering: Gathering<Failure>) -> Arc<Mutex<Whole>> {
-        Arc::new(Mutex::new(Whole { gathering, reply_to: Some(reply_to), memory: Held::default() }))
+    pub(crate) fn new(reply_to: ReplyTo, gathering: Gathering<Failure>, read: &ClientOperation) -> Arc<Mutex<Whole>> {
+        let is_reserved = !is_repeatable_read(read);
+        Arc::new(Mutex::new(Whole { gathering, reply_to: Some(reply_to), memory: Held::default(), is_reserved }))
     }
 
     /// Returns the response to the client after the last partition.
     fn add(&mut self, partition: PartitionId, part: Response) -> Option<(ReplyTo, Response)> {
         let has_items = matches!(&part.result, Ok(Answer::Page(page)) if !page.items.is_empty());
-        let result = match has_items && !self.reply_to.as_ref()?.has_room(self.gathering.bytes()) {
+        let needs_room = has_items && !self.is_reserved;
+        let result = match needs_room && !self.reply_to.as_ref()?.has_room(self.gathering.bytes()) {
             true => Err(Failure::new(ErrorCode::Overloaded, explanation(ErrorCode::Overloaded))),
             false => part.result,
         };

@@ -7,19 +7,19 @@
 use crate::control::storage_report::stored_sizes;
 use crate::messaging::apply_scope::ApplyScope;
 use crate::messaging::client_request::ClientRequest;
+use crate::messaging::reply_to::ReplyTo;
 use crate::messaging::reports::request_counts::RequestCounts;
 use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::AcceptedNode;
-use bytes::Bytes;
 use dispatcher::{Answer, Database, KeyCount, ResponseSlot};
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::timeout;
-use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
-use types::{NodeId, Page, PageQuery, PartitionId, RecordKind, namespaces};
-use wire::requests::{ClientOperation, ExpiredKeys};
+use types::{KeyRange, NodeId, Page, PartitionId, RangePurpose, RangeQuery, namespaces};
+use wire::ranges::RangeRead;
+use wire::requests::ClientOperation;
 use wire::timing::SIZES_WAIT_MAX;
 use wire::v1::kv_client::KvClient;
 use wire::{connection, v1};
@@ -89,8 +89,8 @@ fn stored(node: &AcceptedNode, partitions: impl IntoIterator<Item = PartitionId>
 /// a read fails, as it does when this node is no longer the primary.
 async fn by_database(node: &AcceptedNode, partition: u32) -> Option<Vec<u64>> {
     let partition = PartitionId(partition);
-    let has_none = async |prefix| {
-        let page = list(node, partition, prefix, Bytes::new()).await?;
+    let has_none = async |prefix: &'static str| {
+        let page = page_of(node, partition, names_in(KeyRange::of_prefix(prefix.into()))).await?;
         Some(page.items.is_empty() && page.resume.is_none())
     };
     // Lists hide this key, but the engine counts it.
@@ -101,41 +101,32 @@ async fn by_database(node: &AcceptedNode, partition: u32) -> Option<Vec<u64>> {
     if !has_authority && no_database? && no_namespace? {
         return Some(Vec::new());
     }
-    let (mut counts, mut resume) = (vec![0; Database::COUNT], Some(Bytes::new()));
-    while let Some(after) = resume {
-        let mut page = list(node, partition, "", after).await?;
-        page.hide_namespaces(b"");
+    let mut counts = vec![0; Database::COUNT];
+    let mut next = Some(names_in(KeyRange { hides_namespaces: true, ..KeyRange::default() }));
+    while let Some(query) = next {
+        let page = page_of(node, partition, query.clone()).await?;
         page.items.iter().for_each(|item| counts[Database::split(&item.name).0.number()] += 1);
-        resume = page.resume;
+        next = page.resume.map(|resume| query.continued(&resume));
     }
     Some(counts)
 }
 
-async fn list(node: &AcceptedNode, partition: PartitionId, prefix: &'static str, after: Bytes) -> Option<Page> {
-    let query = PageQuery {
-        kind: RecordKind::User,
-        prefix: prefix.into(),
-        after,
-        records_max: PAGE_RECORDS_MAX,
-        bytes_max: PAGE_BYTES_DEFAULT,
-        names_only: true,
-        with_lifetimes: false,
-    };
-    if let Answer::Page(page) =
-        request(node, partition, ClientOperation::Scan(partition, query, ExpiredKeys::Skip)).await?
-    {
-        Some(page)
-    } else {
-        None
-    }
+fn names_in(range: KeyRange) -> RangeQuery {
+    RangeQuery::new(range, RangePurpose::Count)
 }
 
-/// Sends a request to a local shard. It needs no permission check, because the answer stays in the node.
+async fn page_of(node: &AcceptedNode, partition: PartitionId, query: RangeQuery) -> Option<Page> {
+    let read = ClientOperation::ReadRange(Box::new(RangeRead::of_partition(partition, query)));
+    if let Answer::Page(page) = request(node, partition, read).await? { Some(page) } else { None }
+}
+
+/// Sends a request straight to a local replica, so a page to count keeps its keys. It needs no permission check, because the answer
+/// stays in the node.
 async fn request(node: &AcceptedNode, partition: PartitionId, operation: ClientOperation) -> Option<Answer> {
     let deadline = node.clock.now().after_ms(COUNT_MAX.as_millis() as u64);
     let request = ClientRequest { partition, operation, deadline, vouched_term: None, fence_question: None };
     let (slot, response) = ResponseSlot::new(false);
-    node.shards.of(partition).send(ShardInput::ClientRequest(slot, request)).await;
+    node.shards.of(partition).send(ShardInput::RangeParts(vec![(ReplyTo::Call(slot), request)])).await;
     response.await.0.result.ok()
 }
 

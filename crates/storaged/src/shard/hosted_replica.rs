@@ -56,10 +56,7 @@ impl HostedReplica {
         match operation {
             ClientOperation::Transact(transaction, ..) => transaction.begin_lifetimes(time.latest_ms),
             ClientOperation::Mutate(mutation, ..) => mutation.kind.begin_lifetime(time.latest_ms),
-            ClientOperation::Get(_)
-            | ClientOperation::Scan(..)
-            | ClientOperation::Collect(_)
-            | ClientOperation::ReadRange(_) => {}
+            ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::ReadRange(_) => {}
         }
         // P30 (agreed time): a TTL can't begin while the time is in doubt.
         if original.is_some_and(|original| original != *operation) {

@@ -30,8 +30,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use types::{
-    ClusterId, Configuration, Epoch, Incarnation, NodeId, PageQuery, PartitionCount, PartitionId, RecordKind, Term,
-    View,
+    ClusterId, Configuration, Epoch, Incarnation, NodeId, PartitionCount, PartitionId, RangeQuery, Term, View,
 };
 use wal::{Records, SegmentNumber};
 use wire::requests::ClientOperation;
@@ -119,7 +118,7 @@ impl Bench {
             while !matches!(bench.ask(get(partition, "nothing")).await, Answer::NotFound) {}
             // A new primary reads its hidden records on the scans' thread, where it could meet a fault that the test
             // means for a request. That thread takes pages in order, so it is done when this page is.
-            assert!(matches!(bench.ask(first_page(partition)).await, Answer::Page(_)));
+            assert!(matches!(bench.ask(first_page(partition)).await, Answer::RangeParts(_)));
         }
         bench
     }
@@ -273,17 +272,9 @@ impl Bench {
 }
 
 fn first_page(partition: u32) -> ClientRequest {
-    let query = PageQuery {
-        kind: RecordKind::User,
-        prefix: Bytes::new(),
-        after: Bytes::new(),
-        records_max: 1,
-        bytes_max: 1 << 10,
-        names_only: true,
-        with_lifetimes: false,
-    };
-    let partition = PartitionId(partition);
-    ClientRequest::new(partition, ClientOperation::Scan(partition, query, wire::requests::ExpiredKeys::Delete), FAR)
+    let query = RangeQuery { records_max: 1, names_only: true, ..RangeQuery::position() };
+    let read = wire::ranges::RangeRead::of_partition(PartitionId(partition), query);
+    ClientRequest::new(PartitionId(partition), ClientOperation::ReadRange(Box::new(read)), FAR)
 }
 
 pub(super) fn get(partition: u32, key: &str) -> ClientRequest {

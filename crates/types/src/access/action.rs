@@ -3,7 +3,6 @@
 use super::permission::Permission;
 use super::users::User;
 use crate::namespaces;
-use crate::page::PageQuery;
 use crate::request::{Condition, Fence, Mutation};
 use crate::transaction::Transaction;
 use bytes::Bytes;
@@ -28,8 +27,6 @@ pub enum Action<'a> {
     Transact(&'a Transaction),
     /// Read several keys.
     Collect(&'a [Bytes]),
-    /// List keys.
-    Scan(&'a PageQuery),
     /// Watch a key, or all keys with a prefix.
     Watch(&'a [u8]),
     /// Take, release, observe or list a lock.
@@ -140,10 +137,6 @@ pub fn may(user: &User, action: &Action<'_>) -> Result<(), Denied> {
             needs_fence(fence)
         }
         Action::Collect(keys) => keys.iter().try_for_each(|key| needs(Permission::Read, key)),
-        // Such a page only tells how many changes the partition has had. Watches begin with it.
-        Action::Scan(query) if query.records_max == 0 => Ok(()),
-        // The cursor only shortens the list.
-        Action::Scan(query) => needs(Permission::Read, &query.prefix),
         Action::Watch(names) => needs(Permission::Watch, names),
         Action::UseLock(name) => needs(Permission::Lock, name.as_bytes()),
         // Leases end keys and locks.
@@ -179,37 +172,12 @@ mod tests {
     use crate::access::{Grant, Permissions};
     use crate::edit::Edit;
     use crate::ids::FencingToken;
-    use crate::record::RecordKind;
     use crate::request::MutationKind;
     use crate::transaction::TransactionOperation;
     use proptest::prelude::*;
 
     fn user(permissions: Permissions) -> User {
         User { name: "ann".into(), permissions, tokens: Vec::new() }
-    }
-
-    fn scan(prefix: &str, after: &str) -> PageQuery {
-        PageQuery {
-            kind: RecordKind::User,
-            prefix: Bytes::copy_from_slice(prefix.as_bytes()),
-            after: Bytes::copy_from_slice(after.as_bytes()),
-            records_max: 9,
-            bytes_max: 9,
-            names_only: true,
-            with_lifetimes: false,
-        }
-    }
-
-    /// Guards against a scan that gets everything after a permitted cursor.
-    #[test]
-    fn a_cursor_does_not_widen_a_scan() {
-        let ann = user("read:app/".parse().unwrap());
-        assert_eq!(may(&ann, &Action::Scan(&scan("app/", "app/x"))), Ok(()));
-        for (prefix, after) in [("", "app/x"), ("", ""), ("ap", "app/x"), ("b", "app/x")] {
-            assert!(may(&ann, &Action::Scan(&scan(prefix, after))).is_err(), "{prefix:?} after {after:?}");
-        }
-        let position = PageQuery { records_max: 0, ..scan("", "") };
-        assert_eq!(may(&ann, &Action::Scan(&position)), Ok(()));
     }
 
     /// Guards against ending a foreign lease, and with it the keys and locks that depend on it.
@@ -352,7 +320,7 @@ mod tests {
         fn a_list_shows_only_what_can_be_read(permissions in permissions(), prefix in "[ab]{0,2}", rest in "[ab]{0,2}") {
             let ann = user(permissions);
             let key = format!("{prefix}{rest}");
-            if may(&ann, &Action::Scan(&scan(&prefix, &key))).is_ok() {
+            if may(&ann, &Action::Read(prefix.as_bytes())).is_ok() {
                 prop_assert_eq!(may(&ann, &Action::Read(key.as_bytes())), Ok(()));
                 prop_assert_eq!(may(&ann, &Action::Collect(&[Bytes::from(key.clone())])), Ok(()));
             }

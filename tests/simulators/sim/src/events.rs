@@ -8,8 +8,8 @@ use replcore::{
 };
 use std::sync::Arc;
 use types::{
-    Epoch, Generation, Incarnation, ListedRange, Mutation, NodeId, Operation, PageQuery, PartitionId, RangeQuery,
-    Record, RecordKey, RequestId, Seq, Stamp, Term, Transaction, View,
+    Epoch, Generation, Incarnation, ListedRange, Mutation, NodeId, Operation, PartitionId, RangeQuery, Record,
+    RecordKey, RequestId, Seq, Stamp, Term, Transaction, View,
 };
 use viewcore::{Command, Heartbeat, Refusal, Registration};
 
@@ -264,9 +264,7 @@ pub(crate) enum RequestBody {
     Get(Bytes),
     /// A follower vouches for this term: it has forwarded the read, or the client waits for its receipt.
     VouchedGet(Bytes, Term),
-    Page(PageQuery),
-    PageToCount(PageQuery),
-    /// A page of a list, or the check whether its range has changed since this position.
+    /// A page of a range, or the check whether its range has changed since this position.
     Range(RangeQuery, Seq),
     Mutate {
         id: RequestId,

@@ -14,9 +14,9 @@ use bytes::Bytes;
 use replcore::{Answer, CommittedChanges, FeedError};
 use std::sync::Arc;
 use types::{
-    Condition, Edit, LeaseId, Lifetime, Mutation, MutationKind, NewLifetime, NodeId, OperationResult, Page, PageQuery,
-    PartitionCount, PartitionId, Record, RecordKind, RequestId, Seq, Stamp, Transaction, TransactionOperation,
-    TransactionOutcome, View,
+    Condition, Edit, KeyRange, LeaseId, Lifetime, Mutation, MutationKind, NewLifetime, NodeId, OperationResult, Page,
+    PartitionCount, PartitionId, RangePurpose, RangeQuery, Record, RequestId, Seq, Stamp, Transaction,
+    TransactionOperation, TransactionOutcome, View,
 };
 
 /// How long to wait for an answer or a sign of life.
@@ -47,8 +47,7 @@ enum ReaderKind {
 #[derive(Debug)]
 struct PendingScan {
     partition: PartitionId,
-    query: PageQuery,
-    is_for_count: bool,
+    query: RangeQuery,
     /// The highest version that was acknowledged before the scan began.
     floor: Seq,
     called_at: Micros,
@@ -147,21 +146,20 @@ impl Reader {
     fn scan(&mut self, ctx: &mut Context) {
         let partition = PartitionId(ctx.random.below(ctx.plan.partitions.into()) as u32);
         let text = |choice: usize| Bytes::from_static([&b""[..], b"k", b"k1", b"t", b"h"][choice]);
-        let query = PageQuery {
-            kind: RecordKind::User,
-            prefix: text(ctx.random.index(5)),
-            after: text(ctx.random.index(5)),
+        let range = KeyRange::of_prefix(text(ctx.random.index(5))).after(&text(ctx.random.index(5)));
+        let mut query = RangeQuery {
             records_max: [1, 2, 100][ctx.random.index(3)],
             bytes_max: [1, 30, 1000][ctx.random.index(3)],
             names_only: ctx.random.chance(200),
             with_lifetimes: true,
+            ..RangeQuery::new(range, RangePurpose::Scan)
         };
+        if query.names_only && self.counter.is_multiple_of(2) {
+            query.purpose = RangePurpose::Count;
+        }
         let floor = ctx.invariants.acknowledged(partition);
-        let is_for_count = query.names_only && self.counter.is_multiple_of(2);
-        let body = if is_for_count { RequestBody::PageToCount } else { RequestBody::Page };
-        self.ask(ctx, partition, body(query.clone()));
-        self.kind =
-            ReaderKind::Scanner(Some(PendingScan { partition, query, is_for_count, floor, called_at: ctx.now }));
+        self.ask(ctx, partition, RequestBody::Range(query.clone(), Seq(0)));
+        self.kind = ReaderKind::Scanner(Some(PendingScan { partition, query, floor, called_at: ctx.now }));
     }
 
     fn put(&mut self, ctx: &mut Context) {
@@ -255,7 +253,8 @@ impl Reader {
         let Answer::Page(page) = answer else { return };
         match &mut self.kind {
             ReaderKind::Scanner(scanning) if number == self.counter => {
-                if let Some(PendingScan { partition, query, is_for_count, floor, called_at }) = scanning.take() {
+                if let Some(PendingScan { partition, query, floor, called_at }) = scanning.take() {
+                    let is_for_count = query.purpose == RangePurpose::Count;
                     ctx.counts.pages += 1;
                     ctx.invariants.scanned(partition, &query, &page, floor, is_for_count.then_some(ctx.now));
                     if is_for_count {
@@ -295,17 +294,7 @@ impl Reader {
             while (self.counter + 1) % partitions as u64 != place as u64 {
                 self.counter += 1;
             }
-            let none = Bytes::new();
-            let query = PageQuery {
-                kind: RecordKind::User,
-                prefix: none.clone(),
-                after: none,
-                records_max: 0,
-                bytes_max: 0,
-                names_only: true,
-                with_lifetimes: false,
-            };
-            self.ask(ctx, PartitionId(place as u32), RequestBody::Page(query));
+            self.ask(ctx, PartitionId(place as u32), RequestBody::Range(RangeQuery::position(), Seq(0)));
         }
     }
 
@@ -356,13 +345,13 @@ fn as_transaction(
     ctx: &Context,
     client: u64,
     partition: PartitionId,
-    query: &PageQuery,
+    query: &RangeQuery,
     page: &Page,
     called_at: Micros,
 ) -> Option<Operation> {
     let count = PartitionCount::new(ctx.plan.partitions).expect("a plan's partitions are a power of two");
     let covered = |key: &&Bytes| {
-        let within = query.covers(key) && page.resume.as_ref().is_none_or(|end| *key <= end);
+        let within = query.range.contains(key) && page.resume.as_ref().is_none_or(|end| *key <= end);
         within && count.partition_of(key) == partition
     };
     let (mut then, mut results) = (Vec::new(), Vec::new());

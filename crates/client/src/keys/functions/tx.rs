@@ -95,7 +95,7 @@ impl Tx {
     /// As there; [`Error::Invalid`] unless the prefix contains a hash tag, the same one in all lists of the transaction.
     pub async fn list(&self, options: impl Into<ListOptions>) -> Result<Vec<ScanItem>, Error> {
         let options = options.into();
-        let query = options.query(&self.client);
+        let query = options.query(self.client.hides_namespaces);
         let limit = options.limit.unwrap_or(usize::MAX);
         let keys_only = options.keys_only;
         self.with_run(|run| self.check_tag(run, &query.range.prefix))??;

@@ -7,15 +7,16 @@ use super::target::WatchTarget;
 use crate::error::Error;
 use crate::keys::client::Client;
 use crate::keys::outcome::Found;
+use crate::keys::pager::{PageSize, Pager};
+use crate::keys::ranges::RangeReader;
 use crate::keys::scan::PAGE_RECORDS_WITH_LIFETIMES;
 use bytes::Bytes;
 use std::time::Duration;
-use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
-use types::{BootId, ErrorCode, Page, PageItem, PageQuery, PartitionId, RangePart, RecordKind, Seq};
+use types::limits::PAGE_RECORDS_MAX;
+use types::{BootId, ErrorCode, KeyRange, Page, PageItem, PartitionId, RangePart, RangePurpose, RangeQuery, Seq};
 
 /// The most values that a partition can have to start together with the others.
-const FIRST_RECORDS: usize = 32;
-const FIRST_BYTES: usize = 16 << 10;
+const SIZE_TOGETHER: PageSize = PageSize { records: 32, bytes: 16 << 10 };
 
 /// A page of initial values: it includes all changes up to `at` of keys up to `end`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -65,14 +66,15 @@ impl StartPosition {
     }
 }
 
-fn query(prefix: Bytes, after: Bytes, records_max: usize, with_lifetimes: bool) -> PageQuery {
-    let (kind, bytes_max) = (RecordKind::User, PAGE_BYTES_DEFAULT);
-    PageQuery { kind, prefix, after, records_max, bytes_max, names_only: false, with_lifetimes }
+/// Asks for the current values of a range.
+fn values_in(range: KeyRange, with_lifetimes: bool) -> RangeQuery {
+    let records_max = if with_lifetimes { PAGE_RECORDS_WITH_LIFETIMES } else { PAGE_RECORDS_MAX };
+    RangeQuery { records_max, with_lifetimes, ..RangeQuery::new(range, RangePurpose::Scan) }
 }
 
 /// Asks the partition for its current position.
 pub(super) async fn current_position(client: &Client, partition: PartitionId) -> Result<StartPosition, Error> {
-    let page = client.page(partition, query(Bytes::new(), Bytes::new(), 0, false)).await?;
+    let page = client.range_reader().page(partition, RangeQuery::position()).await?;
     Ok(StartPosition::at(page.at, page.boot))
 }
 
@@ -84,23 +86,22 @@ pub(super) async fn start_together(
     (prefix, with_lifetimes): (Option<Bytes>, bool),
     batches: &queue::Sender,
 ) -> Result<Vec<(PartitionId, Option<StartPosition>)>, Error> {
-    let (records_max, wants_values) = (if prefix.is_some() { FIRST_RECORDS } else { 0 }, prefix.is_some());
-    let first = PageQuery {
-        bytes_max: FIRST_BYTES,
-        ..query(prefix.unwrap_or_default(), Bytes::new(), records_max, with_lifetimes)
+    let reader = client.range_reader();
+    let wants_values = prefix.is_some();
+    let query = match prefix {
+        Some(prefix) => values_in(reader.range_of(prefix), with_lifetimes),
+        None => RangeQuery::position(),
     };
+    let mut pager = Pager::new(&reader, query, partitions, SIZE_TOGETHER);
     let mut started = Vec::with_capacity(partitions.len());
-    for RangePart { partition, page, .. } in client.read_partitions(&first.into(), partitions).await? {
-        if wants_values && (page.resume.is_some() || page.items.iter().any(|item| item.value.is_none())) {
+    for RangePart { partition, page, .. } in pager.round().await? {
+        let has_all_values = page.resume.is_none() && page.items.iter().all(|item| item.value.is_some());
+        if wants_values && !has_all_values {
             started.push((partition, None));
             continue;
         }
-        let mut events = Vec::with_capacity(page.items.len());
-        for item in page.items {
-            events.extend(present_event(client, item, page.at).await?);
-        }
-        if !events.is_empty() {
-            let _dropped = batches.send(Ok(EventBatch { partition, events, complete_through: None })).await;
+        if !page.items.is_empty() {
+            report(batches, partition, present_events(&reader, page.items).await?).await;
         }
         started.push((partition, Some(StartPosition::at(page.at, page.boot))));
     }
@@ -126,12 +127,10 @@ pub(super) async fn next_values(
     partition: PartitionId,
     after: Bytes,
 ) -> Result<(Vec<WatchEvent>, Option<Bytes>), Error> {
-    let page = client.page(partition, query(Bytes::new(), after, PAGE_RECORDS_WITH_LIFETIMES, true)).await?;
-    let mut events = Vec::with_capacity(page.items.len());
-    for item in page.items {
-        events.extend(present_event(client, item, page.at).await?);
-    }
-    Ok((events, page.resume))
+    let reader = client.range_reader();
+    let query = values_in(KeyRange::default().after(&after), true);
+    let page = reader.page(partition, query).await?;
+    Ok((present_events(&reader, page.items).await?, page.resume))
 }
 
 /// Reports the heads of etcd namespaces.
@@ -142,8 +141,7 @@ pub(super) async fn report_heads(
 ) -> Result<StartPosition, Error> {
     let (after, heads) = client.heads_in(partition).await?;
     let present = |(key, Found { value, version })| WatchEvent::Present { key, value, version, lifetime: None };
-    let events = heads.into_iter().map(present).collect();
-    let _dropped = batches.send(Ok(EventBatch { partition, events, complete_through: None })).await;
+    report(batches, partition, heads.into_iter().map(present).collect()).await;
     Ok(StartPosition::at(after, BootId::UNKNOWN))
 }
 
@@ -155,52 +153,48 @@ pub(super) async fn report_current_values(
     with_lifetimes: bool,
     batches: &queue::Sender,
 ) -> Result<StartPosition, Error> {
-    let (prefix, records_max) = match target {
-        WatchTarget::Key(key) => (key, 1),
-        WatchTarget::Prefix(prefix) if with_lifetimes => (prefix, PAGE_RECORDS_WITH_LIFETIMES),
-        WatchTarget::Prefix(prefix) => (prefix, PAGE_RECORDS_MAX),
+    let reader = client.range_reader();
+    let query = match target {
+        WatchTarget::Key(key) => RangeQuery { with_lifetimes, ..RangeQuery::of_key(key.clone()) },
+        WatchTarget::Prefix(prefix) => values_in(reader.range_of(prefix.clone()), with_lifetimes),
     };
+    let mut pager = Pager::new(&reader, query, &[partition], PageSize::FULL);
     let mut pages = InitialPages::default();
-    let mut first = None;
-    let mut after = Bytes::new();
-    loop {
-        let mut page = client.page(partition, query(prefix.clone(), after, records_max, with_lifetimes)).await?;
-        if let WatchTarget::Key(key) = target {
-            // Of all keys with this prefix, the key itself comes first.
-            page.items.retain(|item| item.name == *key);
-            page.resume = None;
+    let mut first_position = None;
+    while let Some(parts) = pager.next_of_all().await? {
+        for RangePart { page, .. } in parts {
+            first_position.get_or_insert(LogPosition { seq: page.at, boot: page.boot });
+            pages.add(&page);
+            report(batches, partition, present_events(&reader, page.items).await?).await;
         }
-        first.get_or_insert(LogPosition { seq: page.at, boot: page.boot });
-        pages.add(&page);
-        let mut events = Vec::with_capacity(page.items.len());
-        for item in page.items {
-            events.extend(present_event(client, item, page.at).await?);
-        }
-        // Fails if the watch was dropped. Then this task is about to end, too.
-        let _dropped = batches.send(Ok(EventBatch { partition, events, complete_through: None })).await;
-        match page.resume {
-            Some(resume) => after = resume,
-            None => break,
+        // A page with the one key is full, so it doesn't say that it is the last.
+        if matches!(target, WatchTarget::Key(_)) {
+            break;
         }
     }
-    let after = first.unwrap_or_default();
+    let after = first_position.unwrap_or_default();
     pages.reported_through(after.seq);
     Ok(StartPosition { after, pages })
 }
 
-/// The event for a key that existed at `at`. A value that did not fit into the page is fetched now. If it has changed
-/// since, the event is left out, because the change will be reported.
-async fn present_event(client: &Client, item: PageItem, at: Seq) -> Result<Option<WatchEvent>, Error> {
-    let PageItem { name: key, seq, value, lifetime } = item;
-    let (value, version) = match value {
-        Some(value) => (value, seq),
-        None => match client.get(key.clone()).await? {
-            // Not later than the page means: the version on the page.
-            Some(found) if found.version <= at => (found.value, found.version),
-            _ => return Ok(None),
-        },
-    };
-    Ok(Some(WatchEvent::Present { key, value, version, lifetime }))
+/// The events for the keys of a page. A value that did not fit into the page is fetched now. If it has changed since, its event
+/// is left out, because the change will be reported.
+async fn present_events(reader: &RangeReader, items: Vec<PageItem>) -> Result<Vec<WatchEvent>, Error> {
+    let mut events = Vec::with_capacity(items.len());
+    for mut item in items {
+        if item.value.is_none() {
+            item.value = reader.long_value(&item).await?;
+        }
+        if let PageItem { name: key, seq: version, value: Some(value), lifetime } = item {
+            events.push(WatchEvent::Present { key, value, version, lifetime });
+        }
+    }
+    Ok(events)
+}
+
+async fn report(batches: &queue::Sender, partition: PartitionId, events: Vec<WatchEvent>) {
+    // Fails if the watch was dropped. Then this task is about to end, too.
+    let _dropped = batches.send(Ok(EventBatch { partition, events, complete_through: None })).await;
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use types::{
     AttemptId, BootId, Condition, Configuration, Edit, EndedGrants, Epoch, Excerpt, Fence, FencingToken, GrantAnswer,
     KeyRange, LeaseId, Lifetime, ListedRange, Mutation, MutationKind, NewLifetime, NodeId, OnFailure, OnlyIf,
-    PageQuery, PartitionId, ProtocolLevel, RangePurpose, RangeQuery, RecordKind, RequestId, Seq, Stamp, Term,
-    Transaction, TransactionOperation, TransactionPart,
+    PartitionId, ProtocolLevel, RangePurpose, RangeQuery, RequestId, Seq, Stamp, Term, Transaction,
+    TransactionOperation, TransactionPart,
 };
 
 /// The commands of a script. Nodes are numbers. A link is `FROM-TO`; a single node stands for all its links.
@@ -485,16 +485,10 @@ impl goldenscript::Runner for ScriptedCluster {
             Command::Exchange(nodes) => self.exchange(nodes, &mut out)?,
             Command::Get { node, key } => self.read(*node, key, &mut out)?,
             Command::Scan { node, prefix, after, max } => {
-                let query = PageQuery {
-                    kind: RecordKind::User,
-                    prefix: prefix.clone().into(),
-                    after: after.clone().into(),
-                    records_max: max.unwrap_or(100),
-                    bytes_max: 1000,
-                    names_only: false,
-                    with_lifetimes: false,
-                };
-                self.read_range(*node, query.into(), Seq(0), &mut out)?;
+                let range = KeyRange::of_prefix(prefix.clone().into()).after(after.as_bytes());
+                let query = RangeQuery::new(range, RangePurpose::Scan);
+                let query = RangeQuery { records_max: max.unwrap_or(100), bytes_max: 1000, ..query };
+                self.read_range(*node, query, Seq(0), &mut out)?;
             }
             Command::List { node, prefix, after, before, max, descending } => {
                 let mut range = KeyRange::of_prefix(prefix.clone().into()).after(after.as_bytes());

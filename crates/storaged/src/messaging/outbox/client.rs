@@ -12,11 +12,12 @@
 //!   the largest possible answer. Reservations hold up only the requests that need one too.
 
 use crate::messaging::client_request::ClientRequest;
+use crate::messaging::outbox::responses;
 use dispatcher::Response;
 use dispatcher::memory::{Held, REQUESTS, STREAMS};
 use futures::task::AtomicWaker;
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -52,6 +53,8 @@ struct State {
     /// The queued answers, each with the number of its request.
     answers: Vec<(u64, Response)>,
     answer_bytes: usize,
+    /// The numbers of the pending requests that are a `Request.scan`.
+    scans: HashSet<u64>,
     /// The receipt is sent with the next answers, or alone if the client waits for it.
     receipt: Option<v1::Receipt>,
     is_receipt_awaited: bool,
@@ -154,11 +157,19 @@ impl ClientOutbox {
         state.set_pending(count, bytes);
     }
 
+    /// The request with this number is a `Request.scan`, so its answer must be a page.
+    pub(crate) fn expect_page(&self, number: u64) {
+        self.lock().scans.insert(number);
+    }
+
     /// Adds an answer. If this returns true, the caller must [`ClientOutbox::wake`] the stream after its last answer.
     #[must_use]
-    pub(crate) fn answer(&self, number: u64, response: Response) -> bool {
+    pub(crate) fn answer(&self, number: u64, mut response: Response) -> bool {
         let mut state = self.lock();
         state.release(number);
+        if !state.scans.is_empty() && state.scans.remove(&number) {
+            response = responses::for_scan(response);
+        }
         if state.gone {
             state.count_memory();
             state.remove_pending(1);

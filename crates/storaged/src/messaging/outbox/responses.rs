@@ -7,6 +7,7 @@ use types::{
     Epoch, ErrorCode, FencingToken, LeaseId, NodeId, Record, Seq, Stamp, Term, TransactionOutcome, WriteOutcome,
 };
 use wire::convert::{Malformed, error};
+use wire::ranges::page_of_scan;
 use wire::v1;
 use wire::v1::collected_key::Found as WireKey;
 use wire::v1::response::Result as Wire;
@@ -31,6 +32,16 @@ pub fn to_wire(number: u64, Response { node, result }: Response) -> v1::Response
             ..response
         },
     }
+}
+
+/// The response to `Request.scan`, which the node has served as a read of a range.
+pub(crate) fn for_scan(Response { node, result }: Response) -> Response {
+    let no_page = || Failure::new(ErrorCode::Internal, format!("{node} has answered a scan without a page"));
+    let result = result.and_then(|answer| match answer {
+        Answer::RangeParts(parts) => page_of_scan(parts).map(Answer::Page).ok_or_else(no_page),
+        _ => Err(no_page()),
+    });
+    Response { node, result }
 }
 
 fn answer_to_wire(answer: Answer) -> Wire {

@@ -30,7 +30,7 @@ impl Answered {
     pub(crate) fn begin(operation: &ClientOperation, partition: PartitionId) -> Answered {
         let kind = match operation {
             ClientOperation::Get(_) | ClientOperation::Collect(_) => Kind::Read,
-            ClientOperation::Scan(..) | ClientOperation::ReadRange(_) => Kind::Scan,
+            ClientOperation::ReadRange(_) => Kind::Scan,
             ClientOperation::Mutate(..) => Kind::Write,
             ClientOperation::Transact(..) => Kind::Transaction,
         };

@@ -172,7 +172,7 @@ impl Shard {
                 transaction.keys().filter(|key| self.context.view.partition_of(key) == partition).collect()
             }
             // Scans have a thread of their own.
-            ClientOperation::Scan(..) | ClientOperation::ReadRange(_) => return None,
+            ClientOperation::ReadRange(_) => return None,
         };
         let replica = &self.replicas.get(self.slot_of(partition))?.replica;
         let keyspace = Keyspace { partition, generation: replica.meta().generation };
@@ -211,9 +211,6 @@ fn digest_of(operation: &ClientOperation) -> Option<RequestDigest> {
         ClientOperation::Transact(transaction, on_failure, ..) => {
             Some(RequestDigest::of_transaction(transaction, *on_failure).with_ranges(operation.ranges()))
         }
-        ClientOperation::Get(_)
-        | ClientOperation::Collect(_)
-        | ClientOperation::Scan(..)
-        | ClientOperation::ReadRange(_) => None,
+        ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::ReadRange(_) => None,
     }
 }

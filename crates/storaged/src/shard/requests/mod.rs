@@ -15,8 +15,8 @@ use crate::messaging::shard_inbox::{HeldPartition, HeldWrites};
 use dispatcher::{Failure, Response, answer_bytes};
 use replcore::{Answer, Event, Proposal, RequestDigest, RequestHandle, RoleSummary, TransactionProposal};
 use std::cell::Cell;
-use types::{ErrorCode, PartitionId, RangePurpose, RangeQuery, Seq, Stamp};
-use wire::requests::{ClientOperation, ExpiredKeys, LogOutcome};
+use types::{ErrorCode, PartitionId, Stamp};
+use wire::requests::{ClientOperation, LogOutcome};
 
 impl Shard {
     /// Admits the requests whose wait is over.
@@ -90,13 +90,6 @@ impl Shard {
         let digest = || digest.expect("the checks take the digest of each request that has an ID");
         let event = match operation {
             ClientOperation::Get(key) => Event::read(handle, key, vouched_term),
-            ClientOperation::Scan(_, query, expired) => {
-                let mut query = RangeQuery::from(query);
-                if expired == ExpiredKeys::Skip {
-                    query.purpose = RangePurpose::Count;
-                }
-                self.read_of_range(handle, query, Seq(0))
-            }
             ClientOperation::ReadRange(read) => self.read_of_range(handle, read.query, read.partitions[0].1),
             ClientOperation::Collect(keys) => Event::ReadKeys { handle, keys },
             ClientOperation::Transact(mut transaction, on_failure, log, mut ranges, id, stamp) => {

@@ -17,7 +17,8 @@ impl Shard {
         let leads = |partition: PartitionId| view.configuration(partition).is_some_and(|it| it.primary() == Some(own));
         // The first partition stays in any case. If it has moved, it tells the client so.
         let led: Vec<_> = read.partitions.iter().filter(|(id, _)| *id == request.partition || leads(*id)).collect();
-        let whole = Whole::new(reply_to, Gathering::new(read.query.purpose, led.len()));
+        let gathering = Gathering::new(read.query.purpose, led.len());
+        let whole = Whole::new(reply_to, gathering, &request.operation);
         let mut by_shard: BTreeMap<usize, Vec<_>> = BTreeMap::new();
         for &(partition, at) in led {
             let part = RangeRead { query: read.query.clone(), partitions: vec![(partition, at)] };

@@ -93,20 +93,13 @@ mod tests {
     use super::*;
     use doubles::MemoryEngine;
     use engine::{ApplyBatch, VersionedChange};
-    use types::{EntryId, Generation, PageQuery, PartitionId, RecordKey, RecordKind, Term};
+    use types::{EntryId, Generation, KeyRange, PartitionId, RangePurpose, RecordKey, Term};
 
     const KEYSPACE: Keyspace = Keyspace { partition: PartitionId(1), generation: Generation(1) };
 
-    fn query(prefix: &'static str, after: &'static str, records_max: usize) -> PageQuery {
-        PageQuery {
-            kind: RecordKind::User,
-            prefix: Bytes::from_static(prefix.as_bytes()),
-            after: Bytes::from_static(after.as_bytes()),
-            records_max,
-            bytes_max: 1000,
-            names_only: false,
-            with_lifetimes: false,
-        }
+    fn query(prefix: &'static str, after: &'static str, records_max: usize) -> RangeQuery {
+        let range = KeyRange::of_prefix(prefix.into()).after(after.as_bytes());
+        RangeQuery { records_max, bytes_max: 1000, ..RangeQuery::new(range, RangePurpose::Scan) }
     }
 
     fn engine_with(names: &[&'static str]) -> MemoryEngine {
@@ -125,8 +118,8 @@ mod tests {
     #[test]
     fn a_scan_reads_all_names_with_the_prefix_and_no_others() {
         let engine = engine_with(&["a", "aa", "ab", "b", "ba\u{7f}", "bb", "c"]);
-        let names = |query: PageQuery| {
-            let scanned = read(&engine, KEYSPACE, &query.into()).unwrap();
+        let names = |query: RangeQuery| {
+            let scanned = read(&engine, KEYSPACE, &query).unwrap();
             let names: Vec<_> = scanned.records.into_iter().map(|(name, _)| name).collect();
             (names, scanned.ended)
         };

@@ -237,7 +237,8 @@ async fn unread_reads(node: &Process, keys: &[String]) -> Result<Unread> {
 
 /// Whether a scan on a new stream is answered within a second. It has to reserve memory for a page.
 async fn answers_a_scan(node: &Process) -> Result<bool> {
-    let request = v1::Request { operation: Some(Operation::Scan(v1::Scan::default())), ..Default::default() };
+    let scan = v1::Scan { records_max: 1, ..Default::default() };
+    let request = v1::Request { operation: Some(Operation::Scan(scan)), ..Default::default() };
     let batch = v1::RequestBatch { requests: vec![request], ..Default::default() };
     let mut answers = connect(node).await?.stream(stream::iter([batch])).await?.into_inner();
     Ok(tokio::time::timeout(Duration::from_secs(1), answers.message()).await.is_ok())

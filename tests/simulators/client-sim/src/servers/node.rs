@@ -328,7 +328,6 @@ fn event_for(handle: RequestHandle, operation: ClientOperation, partitions: Part
     match operation {
         ClientOperation::Get(key) => Event::Read { handle, key },
         ClientOperation::Collect(keys) => Event::ReadKeys { handle, keys },
-        ClientOperation::Scan(_, query, _) => Event::ReadPage { handle, query: query.into() },
         ClientOperation::ReadRange(_) => unreachable!("it has an event for each partition"),
         ClientOperation::Mutate(mutation, id, stamp) => {
             let digest = RequestDigest::of_mutation(&mutation);

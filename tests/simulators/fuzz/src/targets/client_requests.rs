@@ -6,8 +6,8 @@ use prost::Message;
 use types::rebalance::Moves;
 use types::{
     Condition, Configure, Duty, Edit, Epoch, Excerpt, Fence, FencingToken, HashEdit, LeaseId, Lifetime, Mutation,
-    MutationKind, NodeId, Operation, PageQuery, PartitionCount, PartitionId, RecordKind, RequestId, Seq, Stamp,
-    Transaction, TransactionOperation,
+    MutationKind, NodeId, Operation, PartitionCount, PartitionId, RequestId, Seq, Stamp, Transaction,
+    TransactionOperation,
 };
 use wire::requests::ClientOperation;
 use wire::v1;
@@ -37,15 +37,6 @@ fn seeds() -> Vec<Vec<u8>> {
         ],
         fence: fence.clone(),
     };
-    let query = PageQuery {
-        kind: RecordKind::User,
-        prefix: "k".into(),
-        after: "ka".into(),
-        records_max: 10,
-        bytes_max: 1000,
-        names_only: true,
-        with_lifetimes: false,
-    };
     let range = types::KeyRange::of_prefix("{tag}/".into()).after(b"{tag}/a").before("{tag}/z".into());
     let (on_failure, log) = (types::OnFailure::Cancel, wire::requests::LogOutcome::Always);
     let transact =
@@ -63,16 +54,16 @@ fn seeds() -> Vec<Vec<u8>> {
             partitions: vec![(PartitionId(2), types::Seq(0)), (PartitionId(3), types::Seq(9))],
         })),
         ClientOperation::Collect(vec![key.clone(), "other".into()]),
-        ClientOperation::Scan(PartitionId(2), query, wire::requests::ExpiredKeys::Skip),
     ];
-    let request =
-        |operation: &ClientOperation| v1::Request { operation: Some(operation.to_wire()), ..Default::default() };
+    let scan = v1::Scan { partition: 2, prefix: "k".into(), after: "ka".into(), records_max: 10, ..Default::default() };
+    let operations = operations.iter().map(ClientOperation::to_wire).chain([v1::request::Operation::Scan(scan)]);
+    let request = |operation| v1::Request { operation: Some(operation), ..Default::default() };
     let orders = [
         Operation::SetDuty { node: NodeId(3), duty: Duty::Draining },
         Operation::Configure(Configure { replication: Some(3), moves_per_node: Some(4), ..Configure::default() }),
         Operation::Recover { planned_on: Epoch(9), survivors: vec![(PartitionId(1), vec![NodeId(1), NodeId(2)])] },
     ];
-    let requests = operations.iter().map(|operation| request(operation).encode_to_vec());
+    let requests = operations.map(|operation| request(operation).encode_to_vec());
     requests.chain(orders.iter().map(|order| v1::OperateRequest::from(order).encode_to_vec())).collect()
 }
 

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use replcore::{Apply, CommittedChanges, Message, PersistRecord, Replica};
 use site::Verdict;
 use std::fmt;
-use types::{Fence, LeaseId, NodeId, Page, PageQuery, PartitionId, RequestId, Seq, Term, Time, View};
+use types::{Fence, LeaseId, NodeId, Page, PartitionId, RangeQuery, RequestId, Seq, Term, Time, View};
 
 /// The invariant that was violated, and how.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -250,7 +250,7 @@ impl Invariants {
     pub(crate) fn scanned(
         &mut self,
         partition: PartitionId,
-        query: &PageQuery,
+        query: &RangeQuery,
         page: &Page,
         floor: Seq,
         counted_at: Option<Micros>,

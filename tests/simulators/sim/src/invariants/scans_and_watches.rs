@@ -6,7 +6,7 @@ use crate::event_queue::{MS, Micros, WALL_CLOCK_MS};
 use bytes::Bytes;
 use replcore::{ChangedKey, CommittedChanges};
 use std::collections::BTreeMap;
-use types::{Batch, Change, Entry, Expiry, Lifetime, Page, PageItem, PageQuery, PartitionId, RecordKind, Seq, Time};
+use types::{Batch, Change, Entry, Expiry, Lifetime, Page, PageItem, PartitionId, RangeQuery, RecordKind, Seq, Time};
 
 /// The changes of an entry that users can see.
 fn users(entry: &Entry) -> Vec<ChangedKey> {
@@ -31,7 +31,7 @@ fn users(entry: &Entry) -> Vec<ChangedKey> {
 pub(super) fn scanned(
     committed_logs: &CommittedLogs,
     partition: PartitionId,
-    query: &PageQuery,
+    query: &RangeQuery,
     page: &Page,
     floor: Seq,
     counted_at: Option<Micros>,
@@ -56,7 +56,7 @@ pub(super) fn scanned(
             |lifetime| matches!(lifetime, Some(Lifetime::Until(end_ms)) if end_ms <= WALL_CLOCK_MS + now / MS);
         state.retain(|key, (_, _, lifetime)| !is_over(*lifetime) || page.items.iter().any(|item| item.name == key));
     }
-    let covered = |key: &Bytes| query.covers(key) && page.resume.as_ref().is_none_or(|resume| key <= resume);
+    let covered = |key: &Bytes| query.range.contains(key) && page.resume.as_ref().is_none_or(|resume| key <= resume);
     let expected = state.into_iter().filter(|(key, _)| covered(key)).map(|(name, (seq, value, lifetime))| {
         let shown = !query.names_only && value.len() <= query.bytes_max;
         PageItem { name, seq, value: shown.then_some(value), lifetime: lifetime.filter(|_| query.with_lifetimes) }

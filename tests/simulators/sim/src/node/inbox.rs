@@ -256,12 +256,6 @@ impl Node {
         let event = match &request.body {
             RequestBody::Get(key) => Event::read(handle, key.clone(), None),
             RequestBody::VouchedGet(key, term) => Event::read(handle, key.clone(), Some(*term)),
-            RequestBody::Page(query) => Event::ReadPage { handle, query: query.clone().into() },
-            RequestBody::PageToCount(query) => {
-                let mut query = types::RangeQuery::from(query.clone());
-                query.purpose = types::RangePurpose::Count;
-                Event::ReadPage { handle, query }
-            }
             RequestBody::Range(query, at) => Event::read_range(handle, query.clone(), *at),
             RequestBody::Mutate { id, stamp, mutation } => {
                 let (id, stamp, mutation) = (*id, *stamp, mutation.clone());
