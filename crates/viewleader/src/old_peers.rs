@@ -2,6 +2,7 @@
 //!
 //! Of an old server and a new one, the one that starts later is refused. So a cluster that runs is never stopped by the check.
 
+use crate::member_channels::MemberChannels;
 use crate::raft::Group;
 use std::time::Duration;
 use tls::Identity;
@@ -15,7 +16,7 @@ const NODE_ANSWER_MAX: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// If one of them is old. This member must end then.
-pub(crate) async fn check_cluster(group: &Group) -> Result<(), OldServer> {
+pub(crate) async fn check_cluster(group: &Group, members: &MemberChannels) -> Result<(), OldServer> {
     let mut states = group.state();
     let Ok(state) = states.wait_for(|state| state.view().is_some()).await.map(|state| state.clone()) else {
         return Ok(());
@@ -27,7 +28,7 @@ pub(crate) async fn check_cluster(group: &Group) -> Result<(), OldServer> {
     }
     let mut servers = Vec::new();
     for address in group.addresses().into_values().filter(|address| address != group.address()) {
-        servers.extend(network.channel(&address).map(|channel| (address, channel)));
+        servers.extend(members.channel(&address).map(|channel| (address, channel)));
     }
     for node in state.nodes().filter(|node| node.alive) {
         servers.extend(network.node_channel(&node.address).map(|channel| (node.address.clone(), channel)));

@@ -207,6 +207,7 @@ async fn run_member(
         (gate, marks),
         stopping.clone(),
     )?;
+    let member_channels = introductions.channels().clone();
     let mut server = serve(&group, service.clone(), stopping.clone());
     let mut admin = http.map(|listener| {
         serve_admin(listener, (config.host_names(), credentials), (&group, introductions), service, stopping.clone())
@@ -224,7 +225,7 @@ async fn run_member(
         // These three only report errors. Once this member takes part in the group, they are done.
         Err(error) = raft::found_or_join(&group, lacks_authority) => Err(error),
         Err(error) = join_group::check_same_group(&identity, &config, &*network) => Err(error),
-        Err(old) = old_peers::check_cluster(&group) => Err(old.into()),
+        Err(old) = old_peers::check_cluster(&group, &member_channels) => Err(old.into()),
         ended = &mut server => Err(ended_early(ended)),
         ended = async {
             match &mut admin {

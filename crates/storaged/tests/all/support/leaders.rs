@@ -28,6 +28,8 @@ pub(crate) struct FakeLeaders {
     shared: Arc<Shared>,
     /// Ends all sessions of one server.
     stop: CancellationToken,
+    /// See [`FakeLeaders::serve_as_old`].
+    is_old: bool,
 }
 
 /// The node id as it was sent, the incarnation, and the boot nonce.
@@ -65,7 +67,7 @@ impl FakeLeaders {
             uninformed: Mutex::default(),
             users: watch::Sender::default(),
         };
-        FakeLeaders { shared: Arc::new(shared), stop: CancellationToken::new() }
+        FakeLeaders { shared: Arc::new(shared), stop: CancellationToken::new(), is_old: false }
     }
 
     /// Serves on a port of its own until the token is cancelled, which breaks all connections.
@@ -90,7 +92,11 @@ impl FakeLeaders {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         let server = tonic::transport::Server::builder()
-            .add_service(LeadersServer::new(FakeLeaders { shared: self.shared.clone(), stop: stop.clone() }))
+            .add_service(LeadersServer::new(FakeLeaders {
+                shared: self.shared.clone(),
+                stop: stop.clone(),
+                is_old: relay.is_none(),
+            }))
             .add_optional_service(relay)
             .serve_with_incoming(TcpListenerStream::new(listener));
         tokio::spawn(async move {
@@ -356,6 +362,9 @@ impl Leaders for FakeLeaders {
     }
 
     async fn get_view(&self, _: Request<v1::GetViewRequest>) -> Result<Response<v1::GetViewReply>, Status> {
+        if !self.is_old {
+            return Err(Status::unimplemented("nodes ask only an old server"));
+        }
         Ok(Response::new(v1::GetViewReply { cluster: cluster_to_wire(CLUSTER), ..Default::default() }))
     }
 
