@@ -6,7 +6,7 @@
 
 use crate::network::read_ahead::ReadAhead;
 use futures::task::AtomicWaker;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -58,11 +58,6 @@ impl Places {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Taken> {
-        // Nothing that runs under the lock leaves the places half-changed.
-        self.taken.lock()
-    }
-
     /// A place for a new connection. If necessary, this closes another connection and waits until it has ended.
     pub(crate) async fn take(self: &Arc<Places>) -> Place {
         loop {
@@ -74,7 +69,7 @@ impl Places {
     }
 
     fn try_take(self: &Arc<Places>) -> Option<Place> {
-        let mut taken = self.lock();
+        let mut taken = self.taken.lock();
         if let Some(index) = taken.free.pop() {
             let connection = ConnectionHandle::new(self.clone(), index);
             taken.connections[index] = Some(connection.clone());
@@ -177,7 +172,7 @@ impl ConnectionHandle {
     pub fn leave_place(&self) {
         let Shared { places, index, has_place, .. } = &*self.0;
         if has_place.swap(false, Ordering::Relaxed) {
-            let mut taken = places.lock();
+            let mut taken = places.taken.lock();
             taken.connections[*index] = None;
             taken.free.push(*index);
             drop(taken);

@@ -15,7 +15,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use http_body::{Body, Frame};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
@@ -38,11 +38,6 @@ const SMALL_FRAME_BYTES: usize = 256;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 static ALL_BUFFERED_BYTES: AtomicUsize = AtomicUsize::new(0);
-
-fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic ends the process.
-    mutex.lock()
-}
 
 /// The request bodies of one connection. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -82,7 +77,7 @@ impl ReadAhead {
         let handler = Waker::noop().clone();
         let buffer = Buffer { body, pieces: VecDeque::new(), end: None, handler, bodies: self.clone() };
         let buffer = Arc::new(Mutex::new(buffer));
-        let mut open = lock(&self.0.open);
+        let mut open = self.0.open.lock();
         if open.len() == open.capacity() {
             open.retain(|other| other.strong_count() > 0);
             let count = open.len();
@@ -93,9 +88,9 @@ impl ReadAhead {
     }
 
     fn fill_buffers(&self) {
-        let open: Vec<_> = lock(&self.0.open).iter().filter_map(Weak::upgrade).collect();
+        let open: Vec<_> = self.0.open.lock().iter().filter_map(Weak::upgrade).collect();
         for buffer in open {
-            lock(&buffer).fill();
+            buffer.lock().fill();
         }
     }
 }
@@ -151,7 +146,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for BufferedBody<B> {
     type Error = B::Error;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Polled<B>> {
-        let mut buffer = lock(&self.0);
+        let mut buffer = self.0.lock();
         if let Some(piece) = buffer.pieces.pop_front() {
             buffer.bodies.0.release(piece.len());
             return Poll::Ready(Some(Ok(Frame::data(piece.freeze()))));

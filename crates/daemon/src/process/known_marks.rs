@@ -4,7 +4,7 @@
 //! A server that loses marks can only prove less, so an error here is logged and ends nothing.
 
 use crate::DataDirectory;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,18 +37,13 @@ impl KnownMarks {
         let stored = stored.inspect_err(|why| tracing::warn!(why, "ignored the file `{FILE}`; it is written again"));
         let known = KnownMarks::default();
         let mark = |(node, (start, position))| (NodeId(node), LogMark { start: Incarnation(start), position });
-        known.lock().extend(stored.unwrap_or_default().into_iter().map(mark));
+        known.0.marks.lock().extend(stored.unwrap_or_default().into_iter().map(mark));
         known
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, LogMark>> {
-        // Nothing that runs under the lock leaves the marks half-changed.
-        self.0.marks.lock()
     }
 
     /// A node has confirmed this mark. The position 0 says nothing: the log is still empty.
     pub fn note(&self, node: NodeId, mark: LogMark) {
-        let mut marks = self.lock();
+        let mut marks = self.0.marks.lock();
         if mark.position > 0 && marks.get(&node).is_none_or(|known| *known < mark) {
             marks.insert(node, mark);
             self.0.changed.notify_one();
@@ -57,7 +52,7 @@ impl KnownMarks {
 
     /// The newest mark of this node.
     pub fn of(&self, node: NodeId) -> Option<LogMark> {
-        self.lock().get(&node).copied()
+        self.0.marks.lock().get(&node).copied()
     }
 
     /// Saves the marks when they change, and a last time after `stop`. It forgets nodes that have left the cluster.
@@ -75,9 +70,9 @@ impl KnownMarks {
                 () = stop.cancelled() => return,
             }
             let is_last = stop.is_cancelled();
-            self.lock().retain(|node, _| is_member(*node));
+            self.0.marks.lock().retain(|node, _| is_member(*node));
             let stored: Stored =
-                self.lock().iter().map(|(node, mark)| (node.0, (mark.start.0, mark.position))).collect();
+                self.0.marks.lock().iter().map(|(node, mark)| (node.0, (mark.start.0, mark.position))).collect();
             let directory = directory.clone();
             let write = move || anyhow::Ok(directory.write_small(FILE, &serde_json::to_vec(&stored)?)?);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await

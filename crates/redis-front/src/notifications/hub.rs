@@ -8,7 +8,7 @@ use client::{Cursor, Error, WatchEvent, WatchTarget};
 use daemon::gate::Principal;
 use dispatcher::ClusterClient;
 use dispatcher::feeds::{Audience, Feeds, Listeners, Seat};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -44,11 +44,6 @@ pub(super) struct Listening {
     _place: OwnedSemaphorePermit,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code under these locks leaves a collection half-changed.
-    mutex.lock()
-}
-
 impl Listener {
     /// Checked here as well as at the primaries, because the node may watch more than its clients.
     fn check(&mut self) -> Result<(), Reply> {
@@ -69,13 +64,13 @@ impl Hub {
 
     /// Lets other connections of the same user redirect their invalidations to this one.
     pub(super) fn register(&self, id: u64, sender: Sender, mailbox: Weak<Mailbox>) {
-        let mut subscribers = lock(&self.subscribers);
+        let mut subscribers = self.subscribers.lock();
         subscribers.retain(|_, (_, mailbox)| mailbox.strong_count() > 0);
         subscribers.insert(id, (sender, mailbox));
     }
 
     pub(super) fn mailbox_of(&self, id: u64, sender: &Sender) -> Option<Weak<Mailbox>> {
-        let (owner, mailbox) = lock(&self.subscribers).get(&id)?.clone();
+        let (owner, mailbox) = self.subscribers.lock().get(&id)?.clone();
         (owner == *sender && mailbox.strong_count() > 0).then_some(mailbox)
     }
 

@@ -6,7 +6,7 @@
 use crate::messaging::apply_scope::ApplyScope;
 use crate::store::write_pace::WritePace;
 use dispatcher::memory::WATCHES;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use replcore::{MemoryBudget, MemoryUse};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -83,24 +83,19 @@ impl MemoryAccount {
         }
     }
 
-    fn pace(&self) -> MutexGuard<'_, WritePace> {
-        // Nothing that runs under the lock leaves it half-changed.
-        self.pace.lock()
-    }
-
     fn free(&self) -> usize {
         self.budget().replicas().saturating_sub(self.used().needed())
     }
 
     /// Whether new writes should wait for a moment, so that the memory lasts until the present trim ends.
     pub(crate) fn fills_too_fast(&self) -> bool {
-        self.pace().is_too_fast(Instant::now(), self.free())
+        self.pace.lock().is_too_fast(Instant::now(), self.free())
     }
 
     /// Whether work that no client waits for should pause: expiry, the end of leases, and compaction. The engine is then working
     /// through the log, and clients' writes need the memory that this frees.
     pub(crate) fn is_busy(&self) -> bool {
-        self.pace().is_trimming() || self.budget().needs_trim(self.used())
+        self.pace.lock().is_trimming() || self.budget().needs_trim(self.used())
     }
 
     /// Whether the replicas take more than their share.
@@ -109,12 +104,12 @@ impl MemoryAccount {
     }
 
     pub(crate) fn trim_begins(&self, scope: ApplyScope) {
-        self.pace().trim_begins(Instant::now(), scope.share_of(self.used().log), self.free());
+        self.pace.lock().trim_begins(Instant::now(), scope.share_of(self.used().log), self.free());
     }
 
     /// Notes the end of a trim, and sets the size at which the next one begins.
     pub(crate) fn log_trimmed(&self, scope: ApplyScope) {
-        self.pace().trim_ends(Instant::now());
+        self.pace.lock().trim_ends(Instant::now());
         let trims_at = match scope {
             ApplyScope::All => self.budget().trims_at(self.used().log),
             ApplyScope::Group(_) => self.budget().trims_group_at(self.used().log),

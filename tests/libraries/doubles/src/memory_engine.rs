@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use engine::{ApplyBatch, Engine, EngineError, Keyspace, KeyspaceStatistics, Selection, Statistics, VersionedChange};
 use engine::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::{EntryId, Record, RecordKey, RecordKind};
@@ -54,7 +54,7 @@ impl MemoryEngine {
     /// modulo (number of steps + 1). So every outcome can be reached, and 0 keeps only the checkpoint. Deleting a
     /// keyspace takes two steps, so a crash can happen in between.
     pub fn crash(&self, choice: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let kept = (choice % (inner.since.len() as u64 + 1)) as usize;
         let mut state = std::mem::take(&mut inner.durable);
         for step in inner.since.drain(..).take(kept) {
@@ -66,18 +66,13 @@ impl MemoryEngine {
 
     /// How many steps a crash can lose.
     pub fn steps_since_checkpoint(&self) -> usize {
-        self.lock().since.len()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, History> {
-        // A panic can't leave a step half done, so the data can still be used.
-        self.inner.lock()
+        self.inner.lock().since.len()
     }
 }
 
 impl Clone for MemoryEngine {
     fn clone(&self) -> MemoryEngine {
-        MemoryEngine { inner: Mutex::new(self.lock().clone()) }
+        MemoryEngine { inner: Mutex::new(self.inner.lock().clone()) }
     }
 }
 
@@ -146,16 +141,16 @@ fn check_sizes(batch: &ApplyBatch) -> Result<(), EngineError> {
 
 impl Engine for MemoryEngine {
     fn get(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Record>, EngineError> {
-        Ok(self.lock().visible(keyspace).and_then(|stored| stored.records.get(key).cloned()))
+        Ok(self.inner.lock().visible(keyspace).and_then(|stored| stored.records.get(key).cloned()))
     }
 
     fn applied(&self, keyspace: Keyspace) -> Result<EntryId, EngineError> {
-        Ok(self.lock().visible(keyspace).map_or(EntryId::ZERO, |stored| stored.applied))
+        Ok(self.inner.lock().visible(keyspace).map_or(EntryId::ZERO, |stored| stored.applied))
     }
 
     fn apply(&self, batches: &[ApplyBatch]) -> Result<(), EngineError> {
         batches.iter().try_for_each(check_sizes)?;
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let mut ends = BTreeMap::new();
         for ApplyBatch { keyspace, through, .. } in batches {
             let stored = inner.now.get(keyspace);
@@ -173,7 +168,7 @@ impl Engine for MemoryEngine {
     }
 
     fn select(&self, keyspace: Keyspace, selection: &Selection) -> Result<Vec<(Bytes, Record)>, EngineError> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let Some(stored) = inner.visible(keyspace) else { return Ok(Vec::new()) };
         let Selection { kind, start, end, .. } = selection;
         let rest = stored.records.range(RecordKey { kind: *kind, name: start.clone() }..);
@@ -185,11 +180,11 @@ impl Engine for MemoryEngine {
     }
 
     fn keyspaces(&self) -> Result<Vec<Keyspace>, EngineError> {
-        Ok(self.lock().now.keys().copied().collect())
+        Ok(self.inner.lock().now.keys().copied().collect())
     }
 
     fn delete_step(&self, keyspace: Keyspace) -> Result<bool, EngineError> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.now.contains_key(&keyspace) {
             inner.perform(EngineStep::BeginDelete(keyspace));
             inner.perform(EngineStep::FinishDelete(keyspace));
@@ -198,14 +193,14 @@ impl Engine for MemoryEngine {
     }
 
     fn checkpoint(&self) -> Result<(), EngineError> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.durable = inner.now.clone();
         inner.since.clear();
         Ok(())
     }
 
     fn statistics(&self) -> Statistics {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let visible = inner.now.iter().filter(|(_, stored)| !stored.deleting);
         let keyspaces = visible.map(|(keyspace, stored)| (*keyspace, stored.counts)).collect();
         Statistics { keyspaces, ..Statistics::default() }

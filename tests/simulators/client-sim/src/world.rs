@@ -1,7 +1,7 @@
 //! What all parts of a run share: random numbers, the trace, and the verdict.
 
 use check::random::Random;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::Arc;
@@ -23,10 +23,6 @@ pub struct Report {
     /// How often things have happened that make the run worth something.
     pub counts: BTreeMap<&'static str, u64>,
     pub trace: String,
-}
-
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 pub(crate) const fn ms(count: u64) -> Duration {
@@ -52,19 +48,19 @@ impl World {
     }
 
     pub(crate) fn number(&self) -> u64 {
-        locked(&self.random).number()
+        self.random.lock().number()
     }
 
     pub(crate) fn below(&self, end: u64) -> u64 {
-        locked(&self.random).below(end)
+        self.random.lock().below(end)
     }
 
     pub(crate) fn pick<T: Copy>(&self, choices: &[T]) -> T {
-        choices[locked(&self.random).index(choices.len())]
+        choices[self.random.lock().index(choices.len())]
     }
 
     pub(crate) fn between_ms(&self, low: u64, high: u64) -> Duration {
-        ms(locked(&self.random).between(low, high))
+        ms(self.random.lock().between(low, high))
     }
 
     pub(crate) async fn pause(&self, low_ms: u64, high_ms: u64) {
@@ -72,17 +68,17 @@ impl World {
     }
 
     pub(crate) fn note(&self, what: impl Display) {
-        let _infallible = writeln!(locked(&self.report).trace, "{:8.3} {what}", self.began.elapsed().as_secs_f64());
+        let _infallible = writeln!(self.report.lock().trace, "{:8.3} {what}", self.began.elapsed().as_secs_f64());
     }
 
     pub(crate) fn count(&self, what: &'static str) {
-        *locked(&self.report).counts.entry(what).or_default() += 1;
+        *self.report.lock().counts.entry(what).or_default() += 1;
     }
 
     pub(crate) fn violated(&self, promise: &'static str, what: String) {
-        if locked(&self.report).violations.iter().all(|known| known.promise != promise) {
+        if self.report.lock().violations.iter().all(|known| known.promise != promise) {
             self.note(format_args!("VIOLATED {promise}: {what}"));
-            locked(&self.report).violations.push(Violation { promise, what });
+            self.report.lock().violations.push(Violation { promise, what });
         }
     }
 
@@ -97,6 +93,6 @@ impl World {
     }
 
     pub(crate) fn report(&self) -> Report {
-        locked(&self.report).clone()
+        self.report.lock().clone()
     }
 }

@@ -145,27 +145,22 @@ impl State {
 }
 
 impl ClientOutbox {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing that runs under the lock leaves the state half-changed.
-        self.state.lock()
-    }
-
     /// The client has sent `count` requests with `bytes` in all. Each gets exactly one answer.
     pub(crate) fn requests_taken(&self, count: usize, bytes: usize) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let (count, bytes) = (state.pending + count, state.pending_bytes + bytes);
         state.set_pending(count, bytes);
     }
 
     /// The request with this number is a `Request.scan`, so its answer must be a page.
     pub(crate) fn expect_page(&self, number: u64) {
-        self.lock().scans.insert(number);
+        self.state.lock().scans.insert(number);
     }
 
     /// Adds an answer. If this returns true, the caller must [`ClientOutbox::wake`] the stream after its last answer.
     #[must_use]
     pub(crate) fn answer(&self, number: u64, mut response: Response) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.release(number);
         if !state.scans.is_empty() && state.scans.remove(&number) {
             response = responses::for_scan(response);
@@ -183,26 +178,26 @@ impl ClientOutbox {
 
     /// Replaces the receipt for an earlier batch. If the client waits for it, the caller must [`ClientOutbox::wake`] the stream.
     pub(crate) fn set_receipt(&self, receipt: v1::Receipt, is_awaited: bool) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.receipt = Some(receipt);
         state.is_receipt_awaited |= is_awaited;
     }
 
     /// P72 (travelling data): tells the client that its batch is arriving slowly.
     pub(crate) fn show_receiving(&self) {
-        self.lock().is_receiving = true;
+        self.state.lock().is_receiving = true;
         self.wake();
     }
 
     /// Whether a batch has to leave, even without answers.
     pub(crate) fn has_urgent_news(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state.is_receipt_awaited || state.is_receiving
     }
 
     /// The next batch, apart from its answers and epoch.
     pub(crate) fn take_news(&self) -> v1::ResponseBatch {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_receipt_awaited = false;
         let receiving = std::mem::take(&mut state.is_receiving);
         v1::ResponseBatch { receipt: state.receipt.take(), receiving, ..Default::default() }
@@ -211,18 +206,18 @@ impl ClientOutbox {
     /// Whether a shard may add an answer of `bytes`, which is 0 before it has read the value. `unqueued` is the size of the other values
     /// that it has read.
     pub(crate) fn has_room_for_answer(&self, unqueued: usize, bytes: usize) -> bool {
-        self.lock().has_room_for_answer(unqueued, bytes)
+        self.state.lock().has_room_for_answer(unqueued, bytes)
     }
 
     /// Bytes of answers that are queued, being sent or reserved.
     #[cfg(test)]
     pub(crate) fn waiting_bytes(&self) -> usize {
-        self.lock().held_bytes()
+        self.state.lock().held_bytes()
     }
 
     /// Takes back a read that a shard did not answer, because the client had no capacity for the answer. It is repeated later.
     pub(crate) fn give_back(&self, number: u64, request: ClientRequest, answer_bytes: usize) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.gone {
             state.remove_pending(1);
             return;
@@ -238,7 +233,7 @@ impl ClientOutbox {
     pub(crate) async fn requests_to_repeat(&self) -> Option<Vec<(u64, ClientRequest)>> {
         loop {
             let waits = {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 if state.is_over() {
                     return None;
                 }
@@ -254,7 +249,7 @@ impl ClientOutbox {
 
     /// Reserves memory for an answer of up to `bytes`. Returns false if there is not enough now.
     pub(crate) fn try_reserve(&self, number: u64, bytes: usize) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.awaits_reservation = !state.has_room_for_reservation(bytes);
         if state.awaits_reservation {
             return false;
@@ -277,7 +272,7 @@ impl ClientOutbox {
         let mut before = None;
         loop {
             tokio::time::sleep(patience).await;
-            let state = self.lock();
+            let state = self.state.lock();
             let waits = !state.gone && state.answer_bytes + state.sending_bytes > 0;
             let now = waits.then_some(state.batches);
             if now.is_some() && now == before {
@@ -300,14 +295,14 @@ impl ClientOutbox {
 
     /// The client sends no more requests: the stream ends once all pending ones are answered.
     pub(crate) fn finish(&self) {
-        self.lock().finishing = true;
+        self.state.lock().finishing = true;
         self.wake();
         self.repeat.notify_one();
     }
 
     /// The client takes no more answers.
     pub(crate) fn client_gone(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.gone = true;
         let waiting = std::mem::take(&mut state.answers).len() + std::mem::take(&mut state.given_back).len();
         state.remove_pending(waiting);
@@ -322,7 +317,7 @@ impl ClientOutbox {
     pub(crate) async fn has_room(&self) {
         loop {
             {
-                let state = self.lock();
+                let state = self.state.lock();
                 if !state.is_full() || state.gone {
                     return;
                 }
@@ -335,7 +330,7 @@ impl ClientOutbox {
     pub(crate) fn poll_answers(&self, context: &mut Context<'_>) -> Poll<Option<Vec<(u64, Response)>>> {
         // Registered before the check, so that no answer is missed.
         self.writer.register(context.waker());
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // The transport asks for the next batch when it has sent the previous one.
         state.sending_bytes = 0;
         if state.awaits_reservation {
@@ -439,7 +434,7 @@ mod tests {
     async fn large_requests_count_by_their_bytes() {
         let connection = ClientOutbox::default();
         connection.requests_taken(2, PENDING_BYTES_MAX);
-        assert!(connection.lock().is_full());
+        assert!(connection.state.lock().is_full());
         connection.answer_now(1, found(1));
         assert!(poll_fn(|context| connection.poll_answers(context)).await.is_some());
         connection.has_room().await;
@@ -451,7 +446,7 @@ mod tests {
         let connection = ClientOutbox::default();
         connection.requests_taken(1, 0);
         assert!(connection.try_reserve(1, ANSWER_BYTES_MAX) && !connection.try_reserve(2, 1));
-        assert!(!connection.lock().is_full() && connection.has_room_for_answer(0, 100));
+        assert!(!connection.state.lock().is_full() && connection.has_room_for_answer(0, 100));
     }
 
     /// Guards against answers that are kept for a client that has gone, and against a reader that waits for it forever.

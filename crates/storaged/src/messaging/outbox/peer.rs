@@ -9,7 +9,7 @@ use crate::messaging::log_position::LogPosition;
 use bytes::Bytes;
 use daemon::KnownMarks;
 use dispatcher::memory::{Held, PEERS};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -100,29 +100,24 @@ impl PeerOutbox {
         PeerOutbox { peer, sender, state: Mutex::default(), drained: Notify::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing that runs under the lock leaves the state half-changed.
-        self.state.lock()
-    }
-
     pub(crate) fn peer(&self) -> NodeId {
         self.peer
     }
 
     /// What the peer has said about itself. `None` before its first greeting.
     pub(crate) fn introduction(&self) -> Option<dispatcher::Peer> {
-        self.lock().introduction
+        self.state.lock().introduction
     }
 
     pub(crate) fn introduce(&self, greeting: &v1::PeerBatch) {
         let redis_port = u16::try_from(greeting.redis_port).ok().filter(|port| *port != 0);
-        self.lock().introduction = Some(dispatcher::Peer { node: self.peer, redis_port });
+        self.state.lock().introduction = Some(dispatcher::Peer { node: self.peer, redis_port });
     }
 
     /// Takes all `messages`, or drops them if no stream is up or too many bytes wait.
     pub(crate) fn send(&self, messages: &mut Vec<v1::PeerMessage>) {
         let writer = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if !state.up {
                 messages.clear();
                 return;
@@ -144,7 +139,7 @@ impl PeerOutbox {
 
     /// Begins a new stream. It sends a greeting, and no messages before [`PeerOutbox::open`].
     pub(crate) fn attach(&self) -> StreamNumber {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.streams += 1;
         state.up = false;
         state.incarnation = Incarnation(0);
@@ -163,7 +158,7 @@ impl PeerOutbox {
 
     /// Marks the stream as up, with this incarnation of the peer at the other end. Returns false if a newer stream has replaced it.
     pub(crate) fn open(&self, stream: StreamNumber, incarnation: Incarnation) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.streams != stream.0 {
             return false;
         }
@@ -180,7 +175,7 @@ impl PeerOutbox {
 
     /// Ends the stream. Returns false if a newer stream had replaced it.
     pub(crate) fn detach(&self, stream: StreamNumber) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.streams != stream.0 {
             return false;
         }
@@ -196,14 +191,14 @@ impl PeerOutbox {
 
     /// Ends the current stream.
     pub(crate) fn close(&self) {
-        let stream = StreamNumber(self.lock().streams);
+        let stream = StreamNumber(self.state.lock().streams);
         self.detach(stream);
     }
 
     /// Records a batch from the peer. A ping is answered at once.
     pub(crate) fn heard(&self, batch: &v1::PeerBatch) {
         let bytes = batch.messages.iter().map(wire_bytes).sum();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.line.count(bytes);
         state.line.on_batch(Instant::now(), batch);
         if batch.ping {
@@ -216,7 +211,7 @@ impl PeerOutbox {
 
     /// P78 (slow is not dead): a part of a long batch has arrived. The peer is told, because its pings wait behind that batch.
     pub(crate) fn heard_bytes(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.line.on_bytes(Instant::now());
         state.shows_receiving = true;
         let writer = state.writer.take();
@@ -227,7 +222,7 @@ impl PeerOutbox {
     /// Asks the peer to answer at once.
     pub(crate) fn ping(&self) {
         let writer = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if !state.up {
                 return;
             }
@@ -240,7 +235,7 @@ impl PeerOutbox {
 
     /// P30 (agreed time): asks the peer for its time.
     pub(crate) fn ask_clock(&self, question: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.clock_question = question;
         let writer = state.writer.take();
         drop(state);
@@ -249,7 +244,7 @@ impl PeerOutbox {
 
     /// Answers the peer's question for the time.
     pub(crate) fn tell_clock(&self, answer: v1::ClockAnswer) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.clock_answer = Some(answer);
         let writer = state.writer.take();
         drop(state);
@@ -259,7 +254,7 @@ impl PeerOutbox {
     /// Pings once if much data has crossed the line, or if the peer has sent nothing for a while: for `in_use` if messages were sent
     /// to it, otherwise for `idle`.
     pub(crate) fn ping_if_due(&self, in_use: Duration, idle: Duration) {
-        let state = self.lock();
+        let state = self.state.lock();
         if state.line.wants_ping(Instant::now(), if state.was_used { in_use } else { idle }) {
             drop(state);
             self.ping();
@@ -268,18 +263,18 @@ impl PeerOutbox {
 
     /// See [`Line::awaits_pong_for`]. `None` while no stream is up.
     pub(crate) fn awaits_pong_for(&self) -> Option<Duration> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.line.awaits_pong_for(Instant::now()).filter(|_| state.up)
     }
 
     /// See [`Line::silence`].
     pub(crate) fn silence(&self) -> Option<Duration> {
-        self.lock().line.silence(Instant::now())
+        self.state.lock().line.silence(Instant::now())
     }
 
     /// See [`Line::delay_ms`].
     pub(crate) fn delay_ms(&self) -> u64 {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         let waited = state.waited(now);
         state.line.note_wait(now, waited);
         state.line.delay_ms(now)
@@ -287,12 +282,12 @@ impl PeerOutbox {
 
     /// See [`Line::round_trip`].
     pub(crate) fn round_trip(&self) -> Option<Duration> {
-        self.lock().line.round_trip()
+        self.state.lock().line.round_trip()
     }
 
     /// `None` while no stream is up.
     pub(crate) fn delivery_period(&self) -> Option<DeliveryPeriod> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.up.then_some(DeliveryPeriod(state.periods))
     }
 
@@ -303,7 +298,7 @@ impl PeerOutbox {
 
     /// What `stream` sends next, or `None` when the stream is over.
     pub(crate) fn poll_batch(&self, stream: StreamNumber, context: &mut Context<'_>) -> Poll<Option<v1::PeerBatch>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.streams != stream.0 {
             return Poll::Ready(None);
         }
@@ -508,9 +503,9 @@ mod tests {
         next(&outbox, stream).await.unwrap();
         outbox.open(stream, Incarnation(1));
         let long_ago = Instant::now().checked_sub(Duration::from_secs(5)).unwrap();
-        outbox.lock().line.open(long_ago);
+        outbox.state.lock().line.open(long_ago);
         outbox.send(&mut vec![message(1, 1)]);
-        outbox.lock().waiting_since = Some(long_ago);
+        outbox.state.lock().waiting_since = Some(long_ago);
         let batch = next(&outbox, stream).await.unwrap();
         assert!(batch.heard_ago_ms >= 5_000 && batch.waited_ms >= 5_000);
         assert_eq!(next(&outbox, stream).now_or_never(), None);

@@ -6,7 +6,7 @@
 use super::{ReplyTo, reply};
 use crate::messaging::shard_inbox::Completion;
 use engine::{Engine, Keyspace};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use types::RecordKey;
@@ -82,17 +82,17 @@ impl Prefetcher {
 
     /// Queues a job. It may not begin until [`Prefetcher::start_threads`] is called.
     pub(crate) fn add(&self, number: u64, prefetch: Prefetch) {
-        self.shared.jobs().not_begun.insert(number, prefetch);
+        self.shared.jobs.lock().not_begun.insert(number, prefetch);
     }
 
     /// Forgets the job, unless it has begun.
     pub(crate) fn cancel(&self, number: u64) {
-        self.shared.jobs().not_begun.remove(&number);
+        self.shared.jobs.lock().not_begun.remove(&number);
     }
 
     /// Starts the threads that the queued jobs need. With `is_late`, each job gets a thread of its own, up to [`THREADS_MAX`].
     pub(crate) fn start_threads(&self, is_late: bool) {
-        let missing = self.shared.jobs().add_threads(is_late);
+        let missing = self.shared.jobs.lock().add_threads(is_late);
         for _ in 0..missing {
             let shared = self.shared.clone();
             tokio::task::spawn_blocking(move || shared.work());
@@ -100,31 +100,26 @@ impl Prefetcher {
     }
 
     pub(crate) fn take_done(&self) -> Vec<u64> {
-        let mut jobs = self.shared.jobs();
+        let mut jobs = self.shared.jobs.lock();
         jobs.has_woken = false;
         std::mem::take(&mut jobs.done)
     }
 
     /// Whether a thread holds the engine.
     pub(crate) fn is_reading(&self) -> bool {
-        self.shared.jobs().reading > 0
+        self.shared.jobs.lock().reading > 0
     }
 }
 
 impl Shared {
-    fn jobs(&self) -> MutexGuard<'_, Jobs> {
-        // Nothing that runs under the lock can panic halfway.
-        self.jobs.lock()
-    }
-
     fn work(&self) {
         loop {
-            let Some((number, Prefetch { keyspace, keys })) = self.jobs().begin() else { return };
+            let Some((number, Prefetch { keyspace, keys })) = self.jobs.lock().begin() else { return };
             if let Some(engine) = self.engine.upgrade() {
                 // The replica will meet the same error, and knows what to do about it.
                 let _failed = keys.iter().try_for_each(|key| engine.get(keyspace, key).map(drop));
             }
-            if self.jobs().end(number) {
+            if self.jobs.lock().end(number) {
                 reply(&self.reply_to, Completion::Prefetched);
             }
         }

@@ -2,7 +2,7 @@
 
 use super::ledger::{SignUp, Write};
 use super::process::{Process, Promised};
-use crate::world::{locked, ms};
+use crate::world::ms;
 use client::{Error, PutOutcome};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -39,7 +39,7 @@ pub(crate) async fn sign_up(process: &Process) {
             Err(_cancelled) => None,
         };
         world.count("transactions");
-        locked(&ledger.sign_ups).push(SignUp { mark, has_succeeded });
+        ledger.sign_ups.lock().push(SignUp { mark, has_succeeded });
         if world.below(3) == 0 {
             let _any = process.try_call("a delete", client.delete(name, Condition::None)).await;
         }
@@ -58,7 +58,7 @@ pub(crate) async fn judge_outcomes(judge: &Process) {
             Err(error) => return judge.violated("progress", &format!("the last scan: {error}")),
         };
     }
-    for SignUp { mark, has_succeeded } in locked(&judge.ledger.sign_ups).iter() {
+    for SignUp { mark, has_succeeded } in judge.ledger.sign_ups.lock().iter() {
         if has_succeeded.is_some_and(|told| told != stored.contains(mark.as_bytes())) {
             judge.violated(
                 "honest outcomes",
@@ -75,7 +75,7 @@ pub(crate) async fn read_own_writes(process: &Process) {
         let put = process.call("a put", client.put(key.clone(), "up", Condition::None)).await;
         let Some(PutOutcome::Done(written)) = put else { continue };
         let (version, at) = (written.version, Instant::now());
-        locked(&ledger.writes).push(Write { key: key.clone(), version, at });
+        ledger.writes.lock().push(Write { key: key.clone(), version, at });
         let found = process.call("a get", client.get(key.clone())).await;
         if found.is_some_and(|found| found.is_none_or(|found| found.version < version)) {
             process.violated("fresh reads", &format!("{key} is older than the version {version}"));

@@ -1,7 +1,7 @@
 //! Programs that take leases and locks.
 
 use super::process::{Process, TIMEOUT};
-use crate::world::{locked, ms};
+use crate::world::ms;
 use bytes::Bytes;
 use client::{Error, HeldLock, Lease, LockRequest, PutOutcome};
 use futures::future::join_all;
@@ -77,7 +77,7 @@ async fn count_once(process: &Process) -> Option<()> {
     let lease = Arc::new(process.call("a grant", coordination.grant(world.between_ms(1000, 2000))).await?);
     process.compare_clocks(&lease).await;
     let held = process.lock("counter", &lease, ms(3000)).await.ok()?;
-    locked(&ledger.counter).holders.push(Arc::downgrade(&lease));
+    ledger.counter.lock().holders.push(Arc::downgrade(&lease));
     let fence = Fence::new(held.name, held.token);
     let work = async {
         // P86 (exact fences): a plain read is enough.
@@ -90,14 +90,14 @@ async fn count_once(process: &Process) -> Option<()> {
         let put = client.put_fenced("counter", next.to_string(), Condition::None, Some(fence));
         let PutOutcome::Done(_) = process.try_call("a fenced put", put).await.ok()? else { return None };
         world.count("fenced updates");
-        if !locked(&ledger.counter).acknowledged.insert(next) {
+        if !ledger.counter.lock().acknowledged.insert(next) {
             process.violated("fences", &format!("two holders have counted to {next}"));
         }
         Some(())
     };
     let judge = async {
         loop {
-            if locked(&ledger.counter).believers() > 1 {
+            if ledger.counter.lock().believers() > 1 {
                 process.violated("one holder", "another program believes that it holds the same lock");
             }
             sleep(ms(20)).await;

@@ -2,7 +2,7 @@
 
 use super::ledger::Write;
 use super::process::Process;
-use crate::world::{locked, ms};
+use crate::world::ms;
 use bytes::Bytes;
 use client::{PutOutcome, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate};
 use futures::future::join_all;
@@ -58,7 +58,7 @@ impl Cache {
 
     /// A key of which the cache lacks a write that was acknowledged before this time.
     fn outdated(&self, process: &Process, before: Instant) -> Option<String> {
-        let writes = locked(&process.ledger.writes);
+        let writes = process.ledger.writes.lock();
         let is_watched = |key: &str| match &self.target {
             WatchTarget::Key(watched) => watched == key,
             WatchTarget::Prefix(prefix) => key.as_bytes().starts_with(prefix),
@@ -183,7 +183,7 @@ async fn write_a_burst(process: &Process, prefix: &str) {
         let key = format!("{prefix}bulk/{}", process.world.below(8));
         let put = process.client.put(key.clone(), vec![0; 200 << 10], Condition::None);
         if let Some(PutOutcome::Done(written)) = process.call("a put", put).await {
-            locked(&process.ledger.writes).push(Write { key, version: written.version, at: Instant::now() });
+            process.ledger.writes.lock().push(Write { key, version: written.version, at: Instant::now() });
         }
         sleep(ms(100)).await;
     }

@@ -3,7 +3,7 @@
 use super::hosts::VIEWLEADERS;
 use super::{node, services, session, viewleaders};
 use crate::network::{Host, Network};
-use crate::world::{World, locked};
+use crate::world::World;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,6 +27,6 @@ impl Cluster {
     }
 
     pub(crate) fn leader(&self) -> Host {
-        *locked(&self.leader)
+        *self.leader.lock()
     }
 }

@@ -3,7 +3,7 @@
 
 use super::hosts::{NODES, environment};
 use crate::network::{Host, Network, address};
-use crate::world::{locked, ms};
+use crate::world::ms;
 use bytes::Bytes;
 use client::NodeStreams;
 use daemon::Environment;
@@ -115,7 +115,7 @@ impl Node {
     }
 
     pub(super) fn accepted(&self, id: NodeId, at: Epoch, partitions: PartitionCount) {
-        let mut inner = locked(&self.inner);
+        let mut inner = self.inner.lock();
         if inner.replicas.is_empty() {
             let replica = |partition| Replica::new(id, partition, at, Settings::default(), Recovered::default());
             inner.replicas = partitions.ids().map(replica).collect::<Result<_, _>>().expect("nothing to decode");
@@ -139,7 +139,7 @@ impl Node {
     }
 
     fn set_boot(&self, level: types::ProtocolLevel) {
-        let Inner { id, replicas, .. } = &mut *locked(&self.inner);
+        let Inner { id, replicas, .. } = &mut *self.inner.lock();
         replicas.iter_mut().for_each(|replica| replica.set_boot(types::BootId(100 + id.0 as u32), level));
     }
 
@@ -158,7 +158,7 @@ impl Node {
         loop {
             sleep(TICK).await;
             let events: Vec<(PartitionId, Event)> = {
-                let inner = locked(&self.inner);
+                let inner = self.inner.lock();
                 let late = inner.waiting.iter().filter(|(_, waiting)| waiting.deadline <= Instant::now());
                 let late = late.map(|(handle, it)| (it.partition, Event::RequestsTimedOut { handles: vec![*handle] }));
                 let busy = inner.replicas.iter().filter(|replica| replica.needs_tick());
@@ -179,7 +179,7 @@ impl Node {
         answer: Option<GrantAnswer>,
         which: impl FnOnce(&mut GrantQuestions, u64) -> Vec<AttemptId>,
     ) {
-        let (checks, answer) = (which(&mut locked(&self.inner).grant_questions, self.now_ms()), answer.map(Arc::new));
+        let (checks, answer) = (which(&mut self.inner.lock().grant_questions, self.now_ms()), answer.map(Arc::new));
         checks
             .into_iter()
             .for_each(|check| self.step(check.home, Event::GrantsChecked { check, answer: answer.clone() }));
@@ -190,7 +190,7 @@ impl Node {
         let operation = ClientOperation::from_wire(request.operation).expect("the library checks its requests");
         let (view, answers, number) = (self.view(), answers.clone(), request.number);
         let (partition, patience) = (operation.partition(view.partition_count), ms(request.timeout_ms.into()));
-        let id = locked(&self.inner).id;
+        let id = self.inner.lock().id;
         match view.primary(partition) {
             Some(primary) if primary.id == id => {}
             Some(_) if !request.forwarded => {
@@ -220,7 +220,7 @@ impl Node {
     }
 
     fn wait(&self, waiting: Waiting) -> RequestHandle {
-        let inner = &mut *locked(&self.inner);
+        let inner = &mut *self.inner.lock();
         inner.last_handle += 1;
         inner.waiting.insert(RequestHandle(inner.last_handle), waiting);
         RequestHandle(inner.last_handle)
@@ -235,7 +235,7 @@ impl Node {
     }
 
     pub(super) fn step(&self, partition: PartitionId, event: Event) {
-        let inner = &mut *locked(&self.inner);
+        let inner = &mut *self.inner.lock();
         let mut events = VecDeque::from([event]);
         while let Some(replica) = inner.replicas.get_mut(partition.0 as usize)
             && let Some(event) = events.pop_front()
@@ -271,8 +271,8 @@ impl Node {
                 let Waiting { answers, number, whole, .. } = inner.waiting.remove(&handle)?;
                 let answer = match (whole, answer) {
                     (None, answer) => Ok(answer),
-                    (Some(whole), Answer::Error(code)) => locked(&whole).add(of, Err(code))?,
-                    (Some(whole), answer) => locked(&whole).add(of, Ok(answer))?,
+                    (Some(whole), Answer::Error(code)) => whole.lock().add(of, Err(code))?,
+                    (Some(whole), answer) => whole.lock().add(of, Ok(answer))?,
                 };
                 self.answer(inner.id, &answers, number, answer.unwrap_or_else(Answer::Error));
             }
@@ -314,7 +314,7 @@ impl WatchHost for Node {
     }
 
     async fn send(&self, input: WatchInput) {
-        let Inner { watches, replicas, .. } = &mut *locked(&self.inner);
+        let Inner { watches, replicas, .. } = &mut *self.inner.lock();
         watches.on_input(input);
         while watches.wants_to_wake() {
             watches.woken();

@@ -3,7 +3,7 @@
 use super::hosts::VIEWLEADERS;
 use super::node::Node;
 use crate::network::{Host, address};
-use crate::world::{locked, ms};
+use crate::world::ms;
 use parking_lot::Mutex;
 use replcore::{Event, GrantQuestions};
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ fn registration(node: &Node) -> v1::Register {
     let (view, unique) = (node.view(), node.host.bytes().map(u64::from).sum());
     v1::Register {
         cluster: if view.cluster == ClusterId::NONE { Default::default() } else { cluster_to_wire(view.cluster) },
-        node: locked(&node.inner).id.0,
+        node: node.inner.lock().id.0,
         incarnation: 1,
         boot_nonce: unique,
         directory_key: unique,
@@ -60,7 +60,7 @@ async fn hold(node: &Node, viewleader: Host, leader: &Mutex<Host>) -> Option<()>
     let view = View::try_from(registered.view?).ok()?;
     node.accepted(types::NodeId(registered.node), Epoch(registered.accepted_at), view.partition_count);
     node.learn(view);
-    *locked(leader) = viewleader;
+    *leader.lock() = viewleader;
     node.on_checks(None, |questions, _| questions.set_session(true));
     let (mut heartbeats, mut heard_at, mut told) = (interval(HEARTBEAT_EVERY), Instant::now(), BTreeMap::new());
     while heard_at.elapsed() < SESSION_SILENCE_MAX {
@@ -71,7 +71,7 @@ async fn hold(node: &Node, viewleader: Host, leader: &Mutex<Host>) -> Option<()>
             }
             () = node.asks.notified() => {}
             _ = heartbeats.tick() => {
-                let mut inner = locked(&node.inner);
+                let mut inner = node.inner.lock();
                 inner.reports.drain(..).try_for_each(send)?;
                 let changed = inner.serving.iter().filter(|(partition, term)| told.insert(**partition, **term) != Some(**term));
                 let serving = changed.map(|(&partition, &term)| v1::Serving { partition, term, ..Default::default() });
@@ -80,7 +80,7 @@ async fn hold(node: &Node, viewleader: Host, leader: &Mutex<Host>) -> Option<()>
             }
         }
         node.on_checks(None, GrantQuestions::give_up);
-        while let Some((number, question)) = locked(&node.inner).grant_questions.next_question(node.now_ms()) {
+        while let Some((number, question)) = node.inner.lock().grant_questions.next_question(node.now_ms()) {
             send(Up::GrantQuestion(question_to_wire(number, question)))?;
         }
     }
