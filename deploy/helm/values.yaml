@@ -31,9 +31,6 @@ replication: 3
 ipv6: false
 # For the service's full name in the fronts' certificate.
 clusterDomain: cluster.local
-# The services' ports are named tls-grpc, https and tls-client, which tells a service mesh that they are encrypted.
-# With true, they are named grpc, http and client, as in the charts up to 0.5.
-oldPortNames: false
 
 # Of the servers, the fronts and the backup. None of them calls Kubernetes.
 serviceAccount:
@@ -66,7 +63,7 @@ extraVolumeMounts: []
 jobs:
   # A controller replaces one outdated server after the other. With false, Kubernetes does, but even while another one is down.
   rollout: true
-  # Of the jobs and the controller. Empty: `image`. They need version 0.6 or later.
+  # Of the jobs and the controller. Empty: `image`.
   image: ""
 
 viewleaders:

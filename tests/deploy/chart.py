@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the commands of the chart's README as they are written: see README.md.
 
-chart.py PROGRAM [PROGRAM_OF_0.4] [--program-of-0-5 PROGRAM] [--program-of-0-7 PROGRAM] [--only STORY...]
+chart.py PROGRAM [--program-of-0-7 PROGRAM] [--only STORY...]
 """
 
 import argparse
@@ -21,12 +21,7 @@ from containers import DEPLOY, Machine, isolated_machine, run
 from kubelet import Json, Kubelet
 from kubernetes import ControlPlane
 
-RELEASE_0_4 = "38026a86"
-RELEASE_0_5 = "747de459"
-RELEASE_0_6 = "1fe3fea2"
-RELEASE_0_7 = "a02ca541"
-IMAGE_OF_0_4 = "REGISTRY/ringleader:0.4"
-IMAGE_OF_0_5 = "REGISTRY/ringleader:0.5"
+LAST_RELEASE = "a02ca541"
 IMAGE_OF_0_7 = "REGISTRY/ringleader:0.7"
 CRASHING_IMAGE = "REGISTRY/ringleader:CRASHES"
 CONTROLLERS = (
@@ -74,7 +69,7 @@ def unpack_chart(release: str, parent: Path) -> Path:
 
 
 class Trial:
-    def __init__(self, machine: Machine, stack: ExitStack, old: Path) -> None:
+    def __init__(self, machine: Machine, stack: ExitStack, program: Path) -> None:
         self.machine, work = machine, machine.work
         run("ip", "link", "set", "lo", "up")
         run("ip", "address", "add", "10.1.0.254/24", "dev", "cluster")
@@ -95,12 +90,12 @@ class Trial:
         default = {"name": "disks", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}
         disks = {"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "test/disks", "allowVolumeExpansion": True}
         self.plane.kubectl("create -f -", disks | {"metadata": default})
-        self.kubelet = Kubelet(machine, self.plane, {IMAGE_OF_0_4: old, CRASHING_IMAGE: Path("/usr/bin/false")})
+        self.kubelet = Kubelet(machine, self.plane, {CRASHING_IMAGE: Path("/usr/bin/false")})
         self.readme = (DEPLOY / "helm/README.md").read_text()
         self.home = work / "home"
         (self.home / "bin").mkdir(parents=True)
         (self.home / "deploy").symlink_to(DEPLOY)
-        (self.home / "bin/dhtctl").symlink_to(old)
+        (self.home / "bin/dhtctl").symlink_to(program)
         (self.home / "bin/kubectl").symlink_to(Path(__file__).resolve().with_name("kubectl"))
         self.environment = os.environ | {
             "HOME": str(self.home),
@@ -239,61 +234,33 @@ def install(trial: Trial) -> None:
     trial.require(trial.tenant("get a --print-value-only") == "1", "the tenant has lost its key")
 
 
-def from_0_4(trial: Trial) -> None:
-    old = trial.unpack_chart(RELEASE_0_4)
-    for block in blocks((old / "deploy/helm/README.md").read_text()):
-        trial.shell(block.replace("REGISTRY/ringleader:VERSION", IMAGE_OF_0_4), old)
+def own_authority(trial: Trial) -> None:
+    """Helm stores the key with each revision, and the README's commands must remove it from all."""
+    trial.shell("dhtctl --identity-dir id cert init --valid 3650d")
+    files = "identity.authority=id/authority.json,identity.host=id/host.json,identity.user=id/user.json"
+    values = SMALL.removeprefix("identity.generate=true,")
+    trial.shell(
+        f"helm install store deploy/helm --namespace store --create-namespace {WAIT} "
+        f"--set image=REGISTRY/ringleader:A,{values} --set-file {files}"
+    )
     trial.require(len(trial.secrets_with_the_authority()) == 2, "the check doesn't find the key")
-    with_user = f"{DHTCTL} --identity-dir /user"
-    trial.shell(f"{with_user} setr kept 1")
-    trial.upgrade_with_a_pod_down("viewleader-0")
+    trial.shell(f"{DHTCTL} setr kept 1")
     trial.follow("Your own authority")
     trial.require(trial.secrets_with_the_authority() == [], "a secret has the authority's key")
     trial.require(trial.shell(f"{DHTCTL} getr kept").strip() == "1", "a key is lost")
 
 
-def back_to_0_4(trial: Trial) -> None:
-    """By way of the chart of 0.5, whose job stays an owner of a field."""
-    old = trial.unpack_chart(RELEASE_0_4)
-    small = SMALL.removeprefix("identity.generate=true,")
-    for block in blocks((old / "deploy/helm/README.md").read_text()):
-        trial.shell(block.replace("REGISTRY/ringleader:VERSION", f"{IMAGE_OF_0_4},{small}"), old)
-    revision = json.loads(trial.shell("helm history store --namespace store --output json"))[-1]["revision"]
-    trial.shell(f"{UPGRADE} {WAIT} --set image={IMAGE_OF_0_5}", trial.unpack_chart(RELEASE_0_5))
-    trial.shell(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:A")
-    trial.compare("REGISTRY/ringleader:A")
-    # The data of a later version may be too new for that program.
-    trial.kubelet.programs.pop(IMAGE_OF_0_4)
-    trial.shell(f"helm rollback store {revision} --namespace store {WAIT}")
-    trial.until("Kubernetes has replaced the servers", lambda: not trial.differences(IMAGE_OF_0_4))
-
-
-def to_and_from_0_5(trial: Trial) -> None:
-    trial.install_small(IMAGE_OF_0_5, trial.unpack_chart(RELEASE_0_5))
-    trial.shell(f"{DHTCTL} setr kept 1")
-    trial.shell(f"{UPGRADE} {WAIT} {HOLD} --set image=REGISTRY/ringleader:A")
-    trial.compare("REGISTRY/ringleader:A")
-    # That chart needs a spare machine for its fronts.
-    trial.kubelet.machines = 2
-    trial.shell(f"helm rollback store --namespace store {WAIT}")
-    trial.compare(IMAGE_OF_0_5)
-    trial.shell(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:B,jobs.rollout=false")
-    trial.until("Kubernetes has replaced the servers", lambda: not trial.differences("REGISTRY/ringleader:B"))
-    trial.until("the key is there", lambda: trial.begin(f"{DHTCTL} getr kept").communicate()[0].strip() == "1")
-
-
-def to_and_from_0_6(trial: Trial) -> None:
-    """On one machine, which the front of that chart shares with no successor."""
-    trial.install_small("REGISTRY/ringleader:OLD", trial.unpack_chart(RELEASE_0_6))
-    trial.shell(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:A")
-    trial.compare("REGISTRY/ringleader:A")
-    trial.shell(f"helm rollback store --namespace store {WAIT}")
-    trial.compare("REGISTRY/ringleader:OLD")
+def rollout_off_and_on(trial: Trial) -> None:
+    """The job that switches it on must not stay an owner of the field that it changes."""
+    trial.install_small("REGISTRY/ringleader:A")
+    for image, rolls in ("B", "false"), ("C", "true"), ("D", "false"):
+        trial.shell(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:{image},jobs.rollout={rolls}")
+        trial.until("the servers are replaced", lambda image=image: not trial.differences(f"REGISTRY/ringleader:{image}"))
 
 
 def to_and_from_0_7(trial: Trial) -> None:
     """Back while the protocol level is held, and then forwards for good."""
-    trial.install_small(IMAGE_OF_0_7, trial.unpack_chart(RELEASE_0_7))
+    trial.install_small(IMAGE_OF_0_7, trial.unpack_chart(LAST_RELEASE))
     trial.shell(f"{DHTCTL} setr kept 1")
     trial.shell(f"{UPGRADE} {WAIT} {HOLD} --set image=REGISTRY/ringleader:A")
     trial.compare("REGISTRY/ringleader:A")
@@ -406,19 +373,16 @@ def ipv6(trial: Trial) -> None:
 
 
 def main() -> None:
-    in_order = (install, from_0_4, back_to_0_4, to_and_from_0_5, to_and_from_0_6, to_and_from_0_7, rendered, cure, start_over, ipv6)
+    in_order = (install, own_authority, rollout_off_and_on, to_and_from_0_7, rendered, cure, start_over, ipv6)
     stories = {story.__name__: story for story in in_order}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path)
-    parser.add_argument("old", type=Path, nargs="?", help="the program in the image of 0.4; by default the same")
-    parser.add_argument("--program-of-0-5", type=Path, help="by default the same")
     parser.add_argument("--program-of-0-7", type=Path, help="by default the same")
     parser.add_argument("--only", choices=stories, nargs="+")
     arguments = parser.parse_args()
     machine = isolated_machine(arguments.program.resolve())
     with ExitStack() as stack:
-        trial = Trial(machine, stack, (arguments.old or arguments.program).resolve())
-        trial.kubelet.programs[IMAGE_OF_0_5] = (arguments.program_of_0_5 or arguments.program).resolve()
+        trial = Trial(machine, stack, arguments.program.resolve())
         trial.kubelet.programs[IMAGE_OF_0_7] = (arguments.program_of_0_7 or arguments.program).resolve()
         for name in arguments.only or stories:
             stories[name](trial)

@@ -7,7 +7,7 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from chart import RELEASE_0_5, RELEASE_0_6, unpack_chart
+from chart import LAST_RELEASE, unpack_chart
 from containers import DEPLOY
 from kubelet import Json
 from kubernetes import ControlPlane
@@ -42,7 +42,7 @@ class Fronts:
         return pods
 
     def release(self, tag: str, values: str, chart: Path) -> None:
-        self.helm(f"upgrade --install store {chart} --reuse-values --set image=ringleader:{tag},jobs.rollout=false,{values}")
+        self.helm(f"upgrade --install store {chart} --reset-then-reuse-values --set image=ringleader:{tag},jobs.rollout=false,{values}")
 
     def upgrade(self, tag: str, count: int = 1, values: str = "", chart: Path = CHART) -> None:
         """Returns once all fronts are new, each on a machine of its own."""
@@ -69,32 +69,35 @@ class Fronts:
         self.plane.until(lambda: self.plane.attempt("delete pods --all --force --grace-period 0") and not self.plane.items("pods"))
 
 
-def on_one_machine(fronts: Fronts, old_charts: list[Path]) -> None:
-    for old in old_charts:
-        fronts.upgrade("old", chart=old)
-        fronts.upgrade("A")
-        fronts.survive_a_typo()
-        fronts.upgrade("B")
-        fronts.clear()
+def on_one_machine(fronts: Fronts, old: Path) -> None:
+    fronts.upgrade("old", chart=old)
+    fronts.upgrade("A")
+    fronts.survive_a_typo()
+    fronts.upgrade("B")
+    fronts.clear()
+    # One of two fronts runs, and it shares its machine with no successor.
+    fronts.release("A", "fronts.replicas=2", CHART)
+    fronts.plane.until(lambda: any(pod["status"]["phase"] == "Running" for pod in fronts.pods()))
+    fronts.upgrade("B")
+    fronts.clear()
     # The machine has no room for two of these.
     fronts.upgrade("A", values="fronts.resources.requests.cpu=40")
     fronts.upgrade("B", values="fronts.overlap=false")
     fronts.clear()
 
 
-def on_three_machines(fronts: Fronts, old_charts: list[Path]) -> None:
+def on_three_machines(fronts: Fronts, old: Path) -> None:
     def add_servers() -> None:
         fronts.plane.add_pods(next(found for found in fronts.plane.items("statefulsets") if found["metadata"]["name"] == "viewleader"))
         fronts.plane.until(lambda: sum(kind == "viewleader" for kind, _ in fronts.plane.placed()) == 3)
 
-    for old in old_charts:
-        fronts.upgrade("old", chart=old)
-        add_servers()
-        fronts.survive_a_typo()
-        fronts.upgrade("A")
-        fronts.clear()
+    fronts.upgrade("old", chart=old)
+    add_servers()
+    fronts.survive_a_typo()
+    fronts.upgrade("A")
+    fronts.clear()
     # The servers' other machines are of no use to this front.
-    fronts.upgrade("old", values="fronts.nodeSelector.kubernetes\\.io/hostname=a", chart=old_charts[-1])
+    fronts.upgrade("old", values="fronts.nodeSelector.kubernetes\\.io/hostname=a", chart=old)
     add_servers()
     fronts.upgrade("A")
     fronts.clear()
@@ -112,11 +115,11 @@ def main() -> None:
         plane.start("kube-scheduler --kubeconfig config --secure-port 0 --leader-elect=false")
         plane.start("kube-controller-manager --kubeconfig config --secure-port 0 --leader-elect=false --controllers deployment,replicaset")
         plane.kubectl("create namespace store")
-        old_charts = [unpack_chart(release, Path(work)) / "deploy/helm" for release in (RELEASE_0_5, RELEASE_0_6)]
+        old = unpack_chart(LAST_RELEASE, Path(work)) / "deploy/helm"
         for story, new_machines in (on_one_machine, "a"), (on_three_machines, "bc"):
             for name in new_machines:
                 plane.add_machine(name)
-            story(Fronts(plane), old_charts)
+            story(Fronts(plane), old)
             print(f"{story.__name__} holds", flush=True)
 
 

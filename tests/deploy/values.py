@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 
 import yaml
-from chart import RELEASE_0_5, RELEASE_0_6, unpack_chart
+from chart import LAST_RELEASE, unpack_chart
 from containers import DEPLOY
 
 CHART = DEPLOY / "helm"
@@ -45,13 +45,12 @@ def a_tag_arrives_exactly_or_is_refused() -> None:
         assert images(render(CHART, flags)) == {f"r:{version}"}, flags
 
 
-def the_ports_have_the_names_of_either_release() -> None:
+def the_ports_have_the_names_of_the_last_release() -> None:
     with tempfile.TemporaryDirectory() as work:
-        assert ports(CHART) == ports(unpack_chart(RELEASE_0_6, Path(work)) / "deploy/helm")
-        assert ports(CHART, "--set oldPortNames=true") == ports(unpack_chart(RELEASE_0_5, Path(work)) / "deploy/helm")
+        assert ports(CHART) == ports(unpack_chart(LAST_RELEASE, Path(work)) / "deploy/helm")
 
 
 if __name__ == "__main__":
-    for test in a_tag_arrives_exactly_or_is_refused, the_ports_have_the_names_of_either_release:
+    for test in a_tag_arrives_exactly_or_is_refused, the_ports_have_the_names_of_the_last_release:
         test()
         print(f"{test.__name__} holds", flush=True)

@@ -11,7 +11,6 @@ cd "$(dirname "$0")/../.."
 source tests/run/install.sh
 
 LAST_RELEASE=a02ca541
-LAST_RELEASE_WITHOUT_GROUPS=747de459
 # The tests that RINGLEADER_LONG_TESTS changes, apart from those of the suites budget and etcd. The gate has run the others.
 LONGER='package(e2e) & test(/^(bank_transfers|engines|locks_and_leases|node_changes|watches_and_scans)::/)'
 
@@ -93,7 +92,6 @@ for suite in "${suites[@]}"; do
             run tests/processes/upgrade/run.py "$LAST_RELEASE"
             run tests/processes/upgrade/fronts.py "$LAST_RELEASE"
             run tests/processes/upgrade/viewleaders.py "$LAST_RELEASE"
-            run tests/processes/upgrade/groups.py "$LAST_RELEASE_WITHOUT_GROUPS"
             run tests/processes/upgrade/early.py "$LAST_RELEASE" ;;
         power) # 150 power cuts under load, with both engines
             tester dht-chaos run --rapid --rounds 50 --faults power-one,power-majority,power-all \

@@ -36,7 +36,6 @@
 
 mod admin;
 mod coordination;
-mod deprecated;
 mod error;
 pub mod json;
 mod keys;
@@ -61,8 +60,6 @@ pub use admin::verification::{CompactReply, Repair, Verification, VerifyProgress
 pub use coordination::{
     BootInstant, Coordination, HeldLock, Lease, LeaseStatus, LockObserver, LockRequest, LockStatus,
 };
-#[allow(deprecated, reason = "this is where they are offered")]
-pub use deprecated::{Claimed, Item, LockGuard, Observed, Sent, WatchViews, WatchWhat};
 pub use error::{Error, Unanswered, UnansweredCause};
 pub use keys::client::{Client, Options};
 pub use keys::functions::{Attempts, Tx};

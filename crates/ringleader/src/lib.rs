@@ -101,14 +101,12 @@
 //! The calls for operators and their tools are in [`admin`].
 
 pub use bytes::Bytes;
-#[doc(hidden)]
-pub use client::*;
 #[doc(inline)]
 pub use client::{
-    Client, Connector, Coordination, Cursor, DeleteOutcome, Error, Found, HeldLock, Leaders, Lease, LeaseStatus,
-    ListOptions, Listing, LockObserver, LockRequest, LockStatus, Options, PutOutcome, Scan, ScanItem, ScanOptions,
-    Sender, Token, Transacted, TransactionBuilder, Ttl, Tx, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget,
-    WatchUpdate, Written, json,
+    Attempts, BootInstant, Client, Connector, Coordination, Cursor, DeleteOutcome, Error, Found, HeldLock, Leaders,
+    Lease, LeaseStatus, ListOptions, Listing, LockObserver, LockRequest, LockStatus, LogPosition, Options, PutOutcome,
+    Route, Scan, ScanItem, ScanOptions, Sender, Token, Transacted, TransactionBuilder, Ttl, Tx, Watch, WatchEvent,
+    WatchFrom, WatchStatus, WatchTarget, WatchUpdate, Written, json,
 };
 pub use tls::{Credentials, CredentialsFile};
 pub use types;
@@ -117,20 +115,19 @@ pub use types::{
     NodeId, OnlyIf, OperationResult, PartitionId, Record, Seq, Transaction, TransactionOperation, View, limits,
 };
 
-/// For tools that operate a cluster. [`Leaders`] has the calls. These names are also at the top of the crate.
+/// For tools that operate a cluster. [`Leaders`] has the calls.
 pub mod admin {
     #[doc(inline)]
     pub use client::{
-        ClusterStatus, CompactReply, Configure, Denial, Examination, Examined, GroupSize, MayFail, MemberStatus, Move,
-        Moves, NodeMoves, NodeStatus, Operation, Order, Outlook, Repair, Reporter, SecurityStep, Spread, Stranded,
-        TrafficSecond, Verdict, Verification, VerifyProgress,
+        ClusterStatus, CompactReply, Configure, Denial, Examination, Examined, GroupSize, Lineage, MayFail,
+        MemberStatus, Move, Moves, NodeMoves, NodeStatus, Operation, Order, Outlook, PartitionSurvey, Repair, Reporter,
+        SecurityStep, Spread, Stranded, TopPartition, TopPartitions, TrafficSecond, Verdict, Verification,
+        VerifyProgress,
     };
 }
 
-/// For programs that route and retry by themselves. These names are also at the top of the crate.
+/// For programs that route and retry by themselves.
 pub mod transport {
     #[doc(inline)]
-    pub use client::{
-        NodeStreams, PendingReceipt, PendingResponse, Route, Scratch, Unanswered, UnansweredCause, ViewWatch,
-    };
+    pub use client::{NodeStreams, PendingReceipt, PendingResponse, Scratch, Unanswered, UnansweredCause, ViewWatch};
 }

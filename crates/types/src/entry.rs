@@ -12,6 +12,7 @@
 //! count, then per change: kind u8, key length, key, value length + 1 or 0 for a delete, value
 //! ```
 
+use crate::encoding::{MalformedBatch, put_varint, take_varint};
 use crate::encoding::{take_byte, take_bytes, varint_bytes};
 use crate::ids::{Seq, Term};
 use crate::limits::RECORD_NAME_BYTES_MAX;
@@ -20,10 +21,6 @@ use crate::request::{RequestId, Stamp, WriteOutcome};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use std::fmt;
-
-// Programs of version 0.1 look for them here.
-#[doc(hidden)]
-pub use crate::encoding::{MalformedBatch, put_varint, take_varint};
 
 /// Term and seq of an entry. They are compared by term, then by seq, so the larger id is the more advanced end of a
 /// log.

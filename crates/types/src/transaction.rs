@@ -25,10 +25,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use std::collections::BTreeSet;
 use std::fmt;
 
-// Programs of version 0.1 look for them here.
-#[doc(hidden)]
-pub use crate::transaction_outcome::{OperationResult, TransactionOutcome};
-
 /// P24 (attempt identity): identifies one attempt at a transaction, in messages, locks and staged writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AttemptId {

@@ -30,8 +30,8 @@
 {{- end -}}
 
 {{/*
-Not empty if a running front keeps its successor off its machine, and no other machine is known to take the successor. The fronts of the
-charts up to 0.6 all do that. Helm may not be allowed to list machines, so this looks for a pod that runs elsewhere under the same rules.
+Not empty if a running front keeps its successor off its machine, and no other machine is known to take the successor. A front that was
+one of several does that. Helm may not be allowed to list machines, so this looks for a pod that runs elsewhere under the same rules.
 */}}
 {{- define "ringleader.frontIsInTheWay" -}}
 {{- $fronts := list -}}

@@ -15,7 +15,7 @@ spec:
   type: {{ .Values.fronts.serviceType }}
   selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
   ports:
-    - { name: {{ if .Values.oldPortNames }}client{{ else }}tls-client{{ end }}, port: 2379 }
+    - { name: tls-client, port: 2379 }
 {{- if not .Values.fronts.namespace }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -63,18 +63,12 @@ spec:
 {{- end }}
 {{- end }}
 
-{{- /* Before the pods' templates change, Kubernetes must stop replacing them. The chart of 0.4 left that to it. */}}
+{{- /* Before the pods' templates change, Kubernetes must stop replacing them. It does that while jobs.rollout is false. */}}
 {{- $needsHold := false }}
 {{- range $name := list "viewleader" "storaged" }}
 {{- $set := lookup "apps/v1" "StatefulSet" $.Release.Namespace $name }}
 {{- if and $rolls (eq (dig "spec" "updateStrategy" "type" "" $set) "RollingUpdate") }}
 {{- $needsHold = true }}
-{{- end }}
-{{- /* This job of 0.5 has stayed an owner of the field, which would defeat Helm. */}}
-{{- range dig "metadata" "managedFields" list $set }}
-{{- if eq (dig "fieldsV1" "f:spec" dict . | keys | join ",") "f:updateStrategy" }}
-{{- $needsHold = true }}
-{{- end }}
 {{- end }}
 {{- end }}
 {{- if $needsHold }}

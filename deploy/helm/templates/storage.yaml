@@ -13,8 +13,8 @@ spec:
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
   ports:
-    - { name: {{ if .Values.oldPortNames }}grpc{{ else }}tls-grpc{{ end }}, port: 38000 }
-    - { name: {{ if .Values.oldPortNames }}http{{ else }}https{{ end }}, port: 13800 }
+    - { name: tls-grpc, port: 38000 }
+    - { name: https, port: 13800 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -14,8 +14,8 @@ spec:
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
   ports:
-    - { name: {{ if .Values.oldPortNames }}grpc{{ else }}tls-grpc{{ end }}, port: 39000 }
-    - { name: {{ if .Values.oldPortNames }}http{{ else }}https{{ end }}, port: 39080 }
+    - { name: tls-grpc, port: 39000 }
+    - { name: https, port: 39080 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

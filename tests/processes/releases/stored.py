@@ -101,6 +101,14 @@ def an_hour_after(written_s):
     return {"LD_PRELOAD": library, "FAKETIME": f"{written_s + 3600 - time.time():+.0f}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
 
 
+def switch_to_groups(cluster: Cluster) -> None:
+    """A cluster from before groups has none, until its operator asks for them."""
+    assert re.search(r"group-size +unlimited\b", cluster.run("cluster", "show")), "the upgrade has made groups"
+    cluster.run("cluster", "set", "group-size", "auto")
+    assert re.search(r"group-size +auto\b", cluster.run("cluster", "show")), "the switch has had no effect"
+    assert all(cluster.run("getr", key, "--output", "raw").strip() == KEPT[key] for key in KEPT)
+
+
 def check(dhtctl, archive):
     release = archive.parent.name
     with tempfile.TemporaryDirectory() as name:
@@ -120,6 +128,8 @@ def check(dhtctl, archive):
                 assert kind != "encrypted" or "ann" in cluster.run("user", "list"), "a user is gone"
                 if (group_size := directory / f"{kind}.group-size").exists():
                     assert re.search(rf"group-size +{group_size.read_text()}\b", cluster.run("cluster", "show")), "the group size has changed"
+                if release == "0.5":
+                    switch_to_groups(cluster)
                 cluster.run("setr", "key-1", "new")
                 if kind == "encrypted":
                     cluster.run("user", "add", "anyone", "--allow", "read,write:_etcd/")

@@ -52,35 +52,6 @@ fn the_pages_that_the_product_names_exist() {
     assert_none(&problems, "Correct these paths.");
 }
 
-/// Programs, settings and alerts of releases up to 0.6 name these, and are still installed.
-#[test]
-fn the_pages_that_releases_name_still_lead_somewhere() {
-    let pages = [
-        ("backups", ""),
-        ("changelog", ""),
-        ("engines", ""),
-        ("etcd", ""),
-        ("http", ""),
-        ("large-clusters", "what-may-fail"),
-        (
-            "operations",
-            "a-certificate-has-expired a-disk-is-full a-namespace-or-a-restore-is-in-trouble a-server-is-sick \
-             a-storage-node-is-dead bits-rot-on-a-disk requests-fail-or-are-slow some-keys-cant-be-read-or-written \
-             some-servers-cant-reach-each-other the-log-is-not-read the-viewleaders-have-no-majority",
-        ),
-        ("security", ""),
-        ("tenants", "credentials limits"),
-        ("users", ""),
-    ];
-    let mut paths = Vec::new();
-    for (page, places) in pages {
-        paths.push(format!("docs/{page}.md"));
-        paths.extend(places.split_whitespace().map(|place| format!("docs/{page}.md#{place}")));
-    }
-    paths.retain(|path| !leads_somewhere(path));
-    assert_none(&paths, "Keep these pages and headings, with a link to where their text is now.");
-}
-
 #[test]
 fn links_lead_to_files_and_headings_that_exist() {
     let mut problems = Vec::new();

@@ -112,7 +112,7 @@ pub(super) async fn hold(api: &Api) -> Result<(), Failure> {
     let on_delete = json!({ "spec": { "updateStrategy": { "type": "OnDelete", "rollingUpdate": null } } });
     for name in STATEFUL_SETS {
         let set = api.patch(&path_of(api, name), &on_delete).await?;
-        // As an owner of that field, this job would keep it from changing when Helm goes back to an earlier chart.
+        // As an owner of that field, this job would keep it from changing when `jobs.rollout` is switched off again.
         let is_this_job = |owner: &&Value| {
             let fields = owner["fieldsV1"]["f:spec"].as_object();
             fields.is_some_and(|fields| fields.keys().eq(["f:updateStrategy"]))
