@@ -6,8 +6,10 @@ import re
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
+import wire
 from cluster import Cluster
 
 # Commands whose JSON and exit code count, in order.
@@ -83,26 +85,18 @@ def of_cluster(cluster, code):
     yield from (f"metric {name}" for name in re.findall(r'(?:counter|gauge|histogram)!\(\s*"(\w+)"', code))
 
 
-def of_proto(text):
-    scopes = []
-    for statement, end in re.findall(r"\s*([^;{}]*)([;{}])", re.sub(r"//.*", "", text)):
-        words = " ".join(statement.split())
-        if end == "{":
-            scopes.append(words)
-        elif end == "}":
-            scopes.pop()
-        elif scopes and not words.startswith("reserved"):
-            yield f"proto {' / '.join(scopes)}: {words}"
+def of_settings(source: Path) -> Iterator[str]:
+    """A slow test keeps this page equal to what the servers take."""
+    for section in (source / "docs/reference/configuration.md").read_text().split("\n## ")[1:]:
+        server = section.splitlines()[0].lower().replace(" ", "-")
+        yield from (f"setting {server} {name}" for name in re.findall(r"(?m)^\| `(?:--)?([\w-]+)", section))
 
 
 def of_python(source):
-    if not (source / "crates/python").exists():
-        return []
     return subprocess.check_output([sys.executable, "-B", Path(__file__).with_name("python_names.py"), source], text=True).splitlines()
 
 
 def names(dhtctl, source):
     code = "".join(path.read_text() for path in (source / "crates").glob("*/src/**/*.rs"))
-    found = {name for path in (source / "proto").glob("*.proto") for name in of_proto(path.read_text())}
     with tempfile.TemporaryDirectory() as directory, Cluster(dhtctl, directory) as cluster:
-        return found | set(of_python(source)) | set(of_help(cluster)) | set(of_cluster(cluster, code))
+        return {*wire.fields(source), *of_settings(source), *of_python(source), *of_help(cluster), *of_cluster(cluster, code)}

@@ -5,22 +5,21 @@ import sys
 from pathlib import Path
 
 sys.dont_write_bytecode = True
+import manual
 import stored
+import wire
 from names import names
 
 HERE = Path(__file__).resolve().parent
 
 
-def write_new(path, lines):
-    """Leaves out what other releases have recorded."""
-    known = {line for other in HERE.glob(f"*/{path.name}") if other != path for line in other.read_text().splitlines()}
-    path.write_text("".join(f"{line}\n" for line in lines if line not in known))
-
-
 def main(version, source, dhtctl):
     directory = HERE / version
     directory.mkdir(exist_ok=True)
-    write_new(directory / "names.txt", sorted(names(dhtctl, Path(source))))
+    promised = manual.shown(names(dhtctl, Path(source)), Path(source))
+    (HERE / "names.txt").write_text("".join(f"{name}\n" for name in promised))
+    (HERE / "breaks.txt").write_text("")
+    wire.write(wire.schema_of(Path(source)), HERE / "wire.txt")
     stored.write(dhtctl, tuple(map(int, version.split("."))), directory / "stored.tar.xz")
 
 
