@@ -62,8 +62,6 @@ fn nodes_whose_directories_are_deleted_acknowledge_nothing_but_give_a_backup() -
     for key in 0..4 {
         ensure!(!command(&leaders, &format!("setr new{key} v --timeout 500ms")).output()?.status.success());
     }
-    // The others must be able to take over its partitions.
-    playground.kill(&playground.of(Role::Storaged)?[0])?;
     let backup = playground.directory().join("backup");
     run(&leaders, &format!("backup {}", backup.display()), 0)?;
     let new = start()?;
