@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends where something is not as expected")]
 
+mod backup_watches;
 mod clocks;
 mod cluster;
 mod fencing;

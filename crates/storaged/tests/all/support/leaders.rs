@@ -132,6 +132,14 @@ impl FakeLeaders {
         self.change(|_| {});
     }
 
+    pub(crate) fn set_level(&self, level: types::ProtocolLevel) {
+        self.shared.view.send_modify(|view| {
+            let view = Arc::make_mut(view);
+            view.epoch.0 += 1;
+            view.level = level;
+        });
+    }
+
     pub(crate) fn view(&self) -> Arc<View> {
         self.shared.view.borrow().clone()
     }
