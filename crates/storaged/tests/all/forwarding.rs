@@ -8,6 +8,7 @@ use tokio::net::TcpListener;
 use tokio_stream::StreamExt;
 use tonic::Streaming;
 use types::{ErrorCode, NodeId};
+use wire::ranges::RangeRead;
 use wire::v1;
 use wire::v1::request::Operation;
 use wire::v1::response::Result as Outcome;
@@ -84,4 +85,28 @@ async fn the_wait_for_memory_counts_toward_the_timeout() {
         }
     }
     assert!(answered.into_iter().eq(0..FORWARDED + 2));
+}
+
+/// Guards against a scan on a stream that is answered like the read of a range which the node makes of it, or the other way round.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scan_gets_a_page_whichever_node_serves_it() {
+    let cluster = TestCluster::start(2, 8).await;
+    for node in [1, 2] {
+        let key = key_on(&cluster, node);
+        cluster.asker(1).put(&key, "value").await;
+        let partition = cluster.leaders.view().partition_of(key.as_bytes()).0;
+        let scan = v1::Scan { partition, prefix: key.clone().into(), records_max: 9, ..Default::default() };
+        let operations = [Operation::Scan(scan.clone()), Operation::ReadRange(RangeRead::from(scan).into())];
+        let request = |(number, operation)| v1::Request { number, operation: Some(operation), ..Default::default() };
+        let mut replies = send(&cluster, vec![(0..).zip(operations).map(request).collect()]).await;
+        let mut responses = Vec::new();
+        while let Some(batch) = replies.message().await.unwrap() {
+            responses.extend(batch.responses);
+        }
+        responses.sort_by_key(|response| response.number);
+        let results: Vec<_> = responses.into_iter().filter_map(|response| response.result).collect();
+        let [Outcome::Page(page), Outcome::RangeParts(range)] = &results[..] else { panic!("{results:?}") };
+        assert_eq!(page.items.iter().map(|item| &item.key).collect::<Vec<_>>(), [&key]);
+        assert_eq!(range.parts[0].page.as_ref().unwrap().items, page.items);
+    }
 }
