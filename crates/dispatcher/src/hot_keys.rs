@@ -4,9 +4,9 @@
 //! begin again. So the key that most running transactions of this node have in common should choose the home.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use types::Transaction;
 
 /// Larger transactions are not worth counting, and may be close to a limit.
@@ -26,10 +26,6 @@ pub(crate) struct Running<'a> {
 }
 
 impl HotKeys {
-    fn counts(&self) -> MutexGuard<'_, HashMap<Bytes, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn begin(&self, transaction: &Transaction) -> Option<Running<'_>> {
         let first = transaction.first_key()?;
         let is_large = || transaction.steps() > STEPS_MAX || transaction.bytes() > BYTES_MAX;
@@ -37,7 +33,7 @@ impl HotKeys {
             return None;
         }
         let keys: BTreeSet<Bytes> = transaction.keys().cloned().collect();
-        let mut counts = self.counts();
+        let mut counts = self.0.lock();
         keys.iter().for_each(|key| *counts.entry(key.clone()).or_default() += 1);
         let hotter = keys.iter().max_by_key(|key| counts[*key]).filter(|key| counts[*key] > counts[first]).cloned();
         Some(Running { all: self, keys, hotter })
@@ -46,7 +42,7 @@ impl HotKeys {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        let mut counts = self.all.counts();
+        let mut counts = self.all.0.lock();
         for key in std::mem::take(&mut self.keys) {
             match counts.entry(key) {
                 Entry::Occupied(count) if *count.get() == 1 => drop(count.remove()),
@@ -70,6 +66,6 @@ mod tests {
         };
         let running = [["a", "hot"], ["b", "hot"], ["hot", "c"]].map(begin);
         assert_eq!(running.map(|it| it.hotter.clone()), [None, Some("hot".into()), None]);
-        assert!(all.counts().is_empty());
+        assert!(all.0.lock().is_empty());
     }
 }

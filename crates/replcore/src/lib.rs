@@ -64,7 +64,7 @@
 //!   them.
 
 mod boots;
-mod change_feed;
+mod committed_changes;
 mod delays;
 mod early_messages;
 mod effect;
@@ -104,7 +104,7 @@ mod wal_record;
 #[cfg(test)]
 mod tests;
 
-pub use change_feed::{ChangedKey, CommittedChanges, FeedError};
+pub use committed_changes::{ChangedKey, ChangesError, CommittedChanges};
 pub use delays::{Delays, RecentDelay};
 pub use effect::{Answer, Apply, Effect, FailedStep, KeyVersion, PersistIndex, RequestHandle};
 pub use event::{Event, Proposal, TransactionProposal};

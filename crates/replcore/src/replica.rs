@@ -6,7 +6,7 @@
 //!           (this file)   └─ SnapshotReceiver
 //! ```
 //!
-//! `membership.rs` changes the role, `follower.rs` answers a primary, and `change_feed.rs` shows watchers what was
+//! `membership.rs` changes the role, `follower.rs` answers a primary, and `committed_changes.rs` shows watchers what was
 //! committed.
 
 use crate::boots;

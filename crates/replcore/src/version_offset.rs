@@ -2,7 +2,7 @@
 //!
 //! Replicas, their messages and their disks know only seqs. A driver translates where requests enter and answers leave.
 
-use crate::change_feed::{CommittedChanges, FeedError};
+use crate::committed_changes::{ChangesError, CommittedChanges};
 use crate::effect::{Answer, KeyVersion};
 use crate::replica::Replica;
 use types::{BootId, Condition, OperationResult, Seq, Transaction, TransactionOperation};
@@ -73,12 +73,12 @@ impl VersionOffset {
         replica: &Replica,
         after: Seq,
         bytes_max: usize,
-    ) -> Result<CommittedChanges, FeedError> {
-        let after = after.0.checked_sub(self.0).ok_or(FeedError::Compacted(self.shown(Seq(1))))?;
+    ) -> Result<CommittedChanges, ChangesError> {
+        let after = after.0.checked_sub(self.0).ok_or(ChangesError::Compacted(self.shown(Seq(1))))?;
         let mut fed = replica.committed_after(Seq(after), bytes_max).map_err(|error| match error {
-            FeedError::Compacted(oldest) => FeedError::Compacted(self.shown(oldest)),
-            FeedError::Beyond(end) => FeedError::Beyond(self.shown(end)),
-            FeedError::Refused(_) | FeedError::Diverged(_) => error,
+            ChangesError::Compacted(oldest) => ChangesError::Compacted(self.shown(oldest)),
+            ChangesError::Beyond(end) => ChangesError::Beyond(self.shown(end)),
+            ChangesError::Refused(_) | ChangesError::Diverged(_) => error,
         })?;
         fed.changes.iter_mut().for_each(|change| change.seq = self.shown(change.seq));
         Ok(CommittedChanges { through: self.shown(fed.through), ..fed })

@@ -1,8 +1,9 @@
 //! Keeps a stalled reader of the log from stopping the server. Lines wait in a queue, and a thread of their own writes them. If the
 //! queue is full, new lines are dropped and counted.
 
+use parking_lot::{Condvar, Mutex};
 use std::io::{self, Write};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Room for about two thousand lines.
@@ -47,15 +48,10 @@ impl LogQueue {
         Ok(queue)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing that runs under the lock leaves the state half-changed.
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn pass_on(&self, mut output: impl Write) {
         loop {
-            let waiting = self.0.changed.wait_while(self.lock(), |state| state.waiting.is_empty());
-            let mut state = waiting.unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.0.state.lock();
+            self.0.changed.wait_while(&mut state, |state| state.waiting.is_empty());
             let is_end = |byte: &u8| *byte == b'\n';
             let fitting = state.waiting.iter().take(WRITE_BYTES).rposition(is_end);
             let end = fitting.or_else(|| state.waiting.iter().position(is_end)).unwrap_or(state.waiting.len() - 1);
@@ -63,7 +59,7 @@ impl LogQueue {
             state.writing_since = Some(Instant::now());
             drop(state);
             let written = output.write_all(&lines);
-            let mut state = self.lock();
+            let mut state = self.0.state.lock();
             state.writing_since = None;
             if written.is_err() {
                 state.drop_lines(&lines);
@@ -74,28 +70,28 @@ impl LogQueue {
 
     /// Writes a last line even if the queue is full, and waits at most `patience` until everything is written.
     pub(crate) fn finish(&self, last_line: &str, patience: Duration) {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         state.waiting.extend_from_slice(last_line.as_bytes());
         self.0.changed.notify_all();
         let is_busy = |state: &mut State| !state.waiting.is_empty() || state.writing_since.is_some();
-        drop(self.0.changed.wait_timeout_while(state, patience, is_busy));
+        self.0.changed.wait_while_for(&mut state, is_busy, patience);
     }
 
     /// For how long the present write has been waiting for the reader.
     pub(crate) fn blocked_for(&self) -> Duration {
-        self.lock().writing_since.map_or(Duration::ZERO, |since| since.elapsed())
+        self.0.state.lock().writing_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// How many lines were dropped, and when the last one was.
     pub(crate) fn dropped(&self) -> Option<(u64, Instant)> {
-        let state = self.lock();
+        let state = self.0.state.lock();
         Some((state.dropped, state.last_drop?))
     }
 }
 
 impl Write for LogQueue {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         if state.waiting.len() < WAITING_BYTES_MAX {
             state.waiting.extend_from_slice(lines);
             self.0.changed.notify_all();

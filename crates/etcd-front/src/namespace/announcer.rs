@@ -24,20 +24,20 @@ struct Inner {
 
 /// A stream's place in the audience.
 #[derive(Debug)]
-pub(crate) struct Listener {
+pub(crate) struct Wakeups {
     announcer: Arc<Announcer>,
     stream: StreamId,
     wakeup: Arc<Notify>,
 }
 
 impl Announcer {
-    pub(super) fn listen(self: &Arc<Self>) -> Listener {
+    pub(super) fn listen(self: &Arc<Self>) -> Wakeups {
         let mut inner = self.0.lock();
         let wakeup = Arc::new(Notify::new());
         let stream = inner.last_stream + 1;
         inner.last_stream = stream;
         inner.wakeups.insert(stream, wakeup.clone());
-        Listener { announcer: self.clone(), stream, wakeup }
+        Wakeups { announcer: self.clone(), stream, wakeup }
     }
 
     pub(super) async fn run(self: Arc<Self>, mut published: watch::Receiver<Published>) {
@@ -95,7 +95,7 @@ impl Inner {
     }
 }
 
-impl Listener {
+impl Wakeups {
     /// Returns when it is time for a round, or when the namespace has failed. Safe to cancel.
     pub(crate) async fn woken(&self) {
         self.wakeup.notified().await;
@@ -108,7 +108,7 @@ impl Listener {
     }
 }
 
-impl Drop for Listener {
+impl Drop for Wakeups {
     fn drop(&mut self) {
         let mut inner = self.announcer.0.lock();
         inner.audience.remove(self.stream);

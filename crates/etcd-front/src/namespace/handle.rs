@@ -1,6 +1,6 @@
 //! How calls reach a namespace.
 
-use super::announcer::{Announcer, Listener};
+use super::announcer::{Announcer, Wakeups};
 use super::job::{self, Finished, Job};
 use super::reader;
 use super::renewer::{self, Admits, Renewal, Renewed};
@@ -142,7 +142,7 @@ impl Namespace {
         self.shared.published.borrow().clone()
     }
 
-    pub(crate) fn listen(&self) -> Listener {
+    pub(crate) fn listen(&self) -> Wakeups {
         self.announcer.listen()
     }
 

@@ -24,7 +24,7 @@ mod upkeep;
 mod uptime;
 mod writer;
 
-pub(crate) use announcer::Listener;
+pub(crate) use announcer::Wakeups;
 pub(crate) use handle::Namespace;
 pub(crate) use lease_time::LeaseTime;
 pub use memory::MEMORY_BYTES_MIN;

@@ -28,7 +28,7 @@ macro_rules! scripts {
 
 scripts![
     all_or_nothing,
-    change_feed,
+    committed_changes,
     damaged_replica,
     edits,
     exact_fences,

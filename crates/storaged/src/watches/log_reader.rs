@@ -1,6 +1,6 @@
 //! Reads logs as clients see them: with their versions, and with what is left of each TTL by the agreed time.
 
-use replcore::{CommittedChanges, FeedError, Replica, VersionOffset};
+use replcore::{ChangesError, CommittedChanges, Replica, VersionOffset};
 use types::Seq;
 
 /// The most bytes of a log that are read at a time.
@@ -14,7 +14,7 @@ pub struct LogReader<'a> {
 
 impl LogReader<'_> {
     /// The next piece of the replica's log.
-    pub(super) fn read(self, replica: &Replica, after: Seq) -> Result<CommittedChanges, FeedError> {
+    pub(super) fn read(self, replica: &Replica, after: Seq) -> Result<CommittedChanges, ChangesError> {
         let mut piece = self.offset.committed_after(replica, after, READ_BYTES)?;
         for lifetime in piece.changes.iter_mut().filter_map(|change| change.lifetime.as_mut()) {
             *lifetime = lifetime.left_at((self.agreed_ms)());

@@ -9,7 +9,7 @@ use super::live::LivePartitions;
 use super::log_reader::LogReader;
 use super::subscription::{NewSubscription, State, Subscription, end_of};
 use super::watch::Watch;
-use replcore::{ChangedKey, CommittedChanges, FeedError, Replica};
+use replcore::{ChangedKey, ChangesError, CommittedChanges, Replica};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -207,7 +207,7 @@ impl ShardWatches {
             let partitions: Vec<PartitionId> = subscribed.partitions_in(State::Behind).collect();
             for partition in partitions {
                 let claimed = claimed_boots.get(&partition).copied().unwrap_or(BootId::UNKNOWN);
-                let replica = replica_of(partition).map_err(FeedError::Refused);
+                let replica = replica_of(partition).map_err(ChangesError::Refused);
                 if let Err(why) = replica.and_then(|replica| self.catch_up_in(replica, id, reader, claimed)) {
                     self.end_subscription(id, partition, why);
                 }
@@ -222,7 +222,7 @@ impl ShardWatches {
         id: u64,
         reader: LogReader<'_>,
         claimed: BootId,
-    ) -> Result<(), FeedError> {
+    ) -> Result<(), ChangesError> {
         // A subscription becomes live at the end of the log, so the other live ones must be there too.
         self.send_committed(replica, reader);
         let Some(subscribed) = self.watches.get_mut(&id) else { return Ok(()) };
@@ -240,7 +240,7 @@ impl ShardWatches {
     /// Ends the subscriptions of a replica that does not serve any more. The live ones learn their last position: the next primary
     /// may come from a snapshot, and have no entries before it.
     pub fn end(&mut self, partition: PartitionId, code: ErrorCode) {
-        let end = end_of(partition, FeedError::Refused(code));
+        let end = end_of(partition, ChangesError::Refused(code));
         self.live.end(partition, &end);
         for subscribed in self.watches.values_mut() {
             if let Some(subscription) = subscribed.remove(partition)
@@ -261,14 +261,14 @@ impl ShardWatches {
 
     /// Ends the subscriptions of a partition whose log can't be read. Each gets a part of its own, because a client takes an end
     /// for the whole stream to mean that another node is primary.
-    fn end_one_by_one(&mut self, partition: PartitionId, why: FeedError) {
+    fn end_one_by_one(&mut self, partition: PartitionId, why: ChangesError) {
         let ids: Vec<u64> = self.watches.keys().copied().collect();
         for id in ids {
             self.end_subscription(id, partition, why);
         }
     }
 
-    fn end_subscription(&mut self, id: u64, partition: PartitionId, why: FeedError) {
+    fn end_subscription(&mut self, id: u64, partition: PartitionId, why: ChangesError) {
         let Some(subscribed) = self.watches.get_mut(&id) else { return };
         let Some(mut subscription) = subscribed.remove(partition) else { return };
         let watch = &subscribed.watch;

@@ -12,7 +12,7 @@
 
 use super::log_reader::LogReader;
 use super::watch::Watch;
-use replcore::{ChangedKey, FeedError, Replica};
+use replcore::{ChangedKey, ChangesError, Replica};
 use types::{BootId, ErrorCode, PartitionId, Seq};
 use wire::v1;
 use wire::v1::watch_part::End;
@@ -67,11 +67,11 @@ impl Subscription {
         replica: &Replica,
         reader: LogReader<'_>,
         claimed: BootId,
-    ) -> Result<(), FeedError> {
+    ) -> Result<(), ChangesError> {
         let piece = reader.read(replica, self.sent)?;
         // P84 (cursors know their history).
         if !reader.offset.continues(replica, self.sent, claimed) {
-            return Err(FeedError::Diverged(replica.boot()));
+            return Err(ChangesError::Diverged(replica.boot()));
         }
         let is_live = reader.offset.serves_through(replica) == Some(piece.through);
         let changes = piece.changes.iter().filter(|change| watch.filter.wants(&change.key)).map(to_wire).collect();
@@ -123,14 +123,14 @@ impl Subscription {
 }
 
 /// Why a replica has no more changes to show, in the client's terms.
-pub(super) fn end_of(partition: PartitionId, why: FeedError) -> End {
+pub(super) fn end_of(partition: PartitionId, why: ChangesError) -> End {
     match why {
-        FeedError::Compacted(oldest) => End::Compacted(oldest.0),
-        FeedError::Diverged(boot) => End::Diverged(boot.0),
-        FeedError::Refused(code) => {
+        ChangesError::Compacted(oldest) => End::Compacted(oldest.0),
+        ChangesError::Diverged(boot) => End::Diverged(boot.0),
+        ChangesError::Refused(code) => {
             refusal(partition, code, "this node does not serve the partition; watch at its primary")
         }
-        FeedError::Beyond(end) => {
+        ChangesError::Beyond(end) => {
             let why = format!("the log ends at {end}, before the cursor; is the cursor of another cluster?");
             refusal(partition, ErrorCode::Invalid, &why)
         }

@@ -23,7 +23,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_FACTOR: u32 = 10;
 
 /// Where messages for one page go.
-pub(super) type Watcher = mpsc::Sender<Bytes>;
+pub(super) type OpenPage = mpsc::Sender<Bytes>;
 
 type Partitions = SharedList<Arc<Configuration>>;
 
@@ -33,8 +33,8 @@ struct Seen {
     view: Option<Arc<View>>,
 }
 
-/// Serves all watchers until `stopping`.
-pub(super) async fn run(service: LeadersService, mut joining: mpsc::Receiver<Watcher>, stopping: CancellationToken) {
+/// Serves all pages until `stopping`.
+pub(super) async fn run(service: LeadersService, mut joining: mpsc::Receiver<OpenPage>, stopping: CancellationToken) {
     let serving = async {
         while let Some(first) = joining.recv().await {
             serve(&service, first, &mut joining).await;
@@ -46,24 +46,24 @@ pub(super) async fn run(service: LeadersService, mut joining: mpsc::Receiver<Wat
     }
 }
 
-/// Serves watchers until none is left.
-async fn serve(service: &LeadersService, first: Watcher, joining: &mut mpsc::Receiver<Watcher>) {
+/// Serves pages until none is left.
+async fn serve(service: &LeadersService, first: OpenPage, joining: &mut mpsc::Receiver<OpenPage>) {
     let mut state = service.state();
-    let mut watchers = Vec::new();
+    let mut pages = Vec::new();
     let mut new = vec![first];
     let mut before: Option<Seen> = None;
-    while !(watchers.is_empty() && new.is_empty()) {
+    while !(pages.is_empty() && new.is_empty()) {
         let began = Instant::now();
         let view = state.borrow_and_update().view().cloned();
         let mut overview = collect_overview(service).await;
         set_alone_since(before.as_ref().map(|before| &before.overview), &mut overview);
         let now = Seen { overview, view };
         if let Some(before) = &before {
-            send(&mut watchers, &changes_event(before, &now));
+            send(&mut pages, &changes_event(before, &now));
         }
         if !new.is_empty() {
             send(&mut new, &everything(&now));
-            watchers.append(&mut new);
+            pages.append(&mut new);
         }
         before = Some(now);
         let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, UPDATE_EVERY);
@@ -72,11 +72,11 @@ async fn serve(service: &LeadersService, first: Watcher, joining: &mut mpsc::Rec
             () = sleep(UPDATE_EVERY) => {}
             // An error means that this member is stopping.
             Ok(()) = state.changed() => {}
-            Some(watcher) = joining.recv() => new.push(watcher),
+            Some(page) = joining.recv() => new.push(page),
         }
         sleep_until(earliest).await;
-        while let Ok(watcher) = joining.try_recv() {
-            new.push(watcher);
+        while let Ok(page) = joining.try_recv() {
+            new.push(page);
         }
     }
 }
@@ -105,9 +105,9 @@ fn set_alone_since(before: Option<&Overview>, now: &mut Overview) {
     now.insert("alone_since".into(), since.unwrap_or_default());
 }
 
-/// Sends the message to all watchers, and drops those that have disconnected or don't read.
-fn send(watchers: &mut Vec<Watcher>, message: &Bytes) {
-    watchers.retain(|watcher| watcher.try_send(message.clone()).is_ok());
+/// Sends the message to all pages, and drops those that have disconnected or don't read.
+fn send(pages: &mut Vec<OpenPage>, message: &Bytes) {
+    pages.retain(|page| page.try_send(message.clone()).is_ok());
 }
 
 impl Seen {
@@ -216,9 +216,9 @@ mod tests {
     #[tokio::test]
     async fn a_page_that_does_not_read_is_dropped() {
         let (slow, mut waiting) = mpsc::channel(2);
-        let mut watchers = vec![slow];
-        (0..3).for_each(|_| send(&mut watchers, &Bytes::from_static(b"news")));
-        assert!(watchers.is_empty());
+        let mut pages = vec![slow];
+        (0..3).for_each(|_| send(&mut pages, &Bytes::from_static(b"news")));
+        assert!(pages.is_empty());
         assert!(waiting.recv().await.is_some() && waiting.recv().await.is_some() && waiting.recv().await.is_none());
     }
 }

@@ -39,14 +39,14 @@ use tokio_util::sync::CancellationToken;
 use types::access::{Action, Denied};
 
 /// The most pages that can watch at the same time.
-const WATCHERS_MAX: usize = 100;
+const PAGES_MAX: usize = 100;
 /// The most messages that wait for one page. A page that falls further behind is disconnected. It then reconnects and gets the whole state.
 const MESSAGES_WAITING_MAX: usize = 32;
 
 #[derive(Clone)]
 struct Console {
     service: LeadersService,
-    watchers: mpsc::Sender<feed::Watcher>,
+    pages: mpsc::Sender<feed::OpenPage>,
     /// One permit for each page that watches.
     places: Arc<Semaphore>,
     survey: top_partitions::SharedSurvey,
@@ -54,10 +54,10 @@ struct Console {
 
 /// Serves the console until `stopping`.
 pub(crate) fn router(service: LeadersService, stopping: CancellationToken) -> Router {
-    let (watchers, joining) = mpsc::channel(WATCHERS_MAX);
+    let (pages, joining) = mpsc::channel(PAGES_MAX);
     tokio::spawn(feed::run(service.clone(), joining, stopping));
-    let places = Arc::new(Semaphore::new(WATCHERS_MAX));
-    let console = Console { service, watchers, places, survey: top_partitions::SharedSurvey::default() };
+    let places = Arc::new(Semaphore::new(PAGES_MAX));
+    let console = Console { service, pages, places, survey: top_partitions::SharedSurvey::default() };
     Router::new()
         .route("/", get(show_page))
         .route("/console/events", get(watch))
@@ -98,14 +98,14 @@ async fn watch(
         Err(why) => return (StatusCode::FORBIDDEN, format!("{why}\n")).into_response(),
     };
     let Ok(place) = console.places.try_acquire_owned() else {
-        let why = format!("{WATCHERS_MAX} pages are already open; close some of them\n");
+        let why = format!("{PAGES_MAX} pages are already open; close some of them\n");
         return (StatusCode::SERVICE_UNAVAILABLE, why).into_response();
     };
     let (messages, waiting) = mpsc::channel(MESSAGES_WAITING_MAX);
     let mut partitions =
         Some(top_partitions::send(console.service, console.survey, principal.clone(), messages.downgrade()));
     // Fails only if this viewleader is stopping. Then the stream ends at once.
-    let _stopping = console.watchers.send(messages).await;
+    let _stopping = console.pages.send(messages).await;
     let denied = async move { principal.until_denied(&Action::Operate).await };
     let events = ReceiverStream::new(waiting).take_until(denied).map(move |message: Bytes| {
         let _held = &place;

@@ -24,7 +24,6 @@ const LAYERS: &[(&str, &[Layer])] = &[
         Layer { entry: "under_locks.rs", may_import: &["keys/", "coordination/"], never: &[] },
         Layer { entry: "admin/", may_import: &["error.rs", "transport/", "keys/"], never: &[] },
         Layer { entry: "json/", may_import: &["error.rs", "keys/"], never: &["v1", "tonic"] },
-        Layer { entry: "deprecated.rs", may_import: &["error.rs", "transport/", "keys/", "coordination/"], never: &[] },
     ]),
     ("crates/daemon", &[
         Layer { entry: "plain_text.rs", may_import: &[], never: &[] },

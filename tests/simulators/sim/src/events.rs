@@ -4,7 +4,7 @@ use crate::event_queue::Micros;
 use crate::network::Endpoint;
 use bytes::Bytes;
 use replcore::{
-    Answer, Apply, Body, CommittedChanges, FeedError, Message, RequestHandle, SnapshotId, TransactionMessage,
+    Answer, Apply, Body, ChangesError, CommittedChanges, Message, RequestHandle, SnapshotId, TransactionMessage,
 };
 use std::sync::Arc;
 use types::{
@@ -67,7 +67,7 @@ pub(crate) enum WorldEvent {
         partition: PartitionId,
         number: u64,
         after: Seq,
-        fed: Result<(CommittedChanges, types::BootId), FeedError>,
+        fed: Result<(CommittedChanges, types::BootId), ChangesError>,
     },
     Reader(usize),
     Client {

@@ -11,7 +11,7 @@ use crate::events::{Request, RequestBody, Subscription, WorldEvent};
 use crate::lister::Lister;
 use crate::network::Endpoint;
 use bytes::Bytes;
-use replcore::{Answer, CommittedChanges, FeedError};
+use replcore::{Answer, ChangesError, CommittedChanges};
 use std::sync::Arc;
 use types::{
     Condition, Edit, KeyRange, LeaseId, Lifetime, Mutation, MutationKind, NewLifetime, NodeId, OperationResult, Page,
@@ -316,7 +316,7 @@ impl Reader {
         partition: PartitionId,
         number: u64,
         after: Seq,
-        fed: &Result<(CommittedChanges, types::BootId), FeedError>,
+        fed: &Result<(CommittedChanges, types::BootId), ChangesError>,
     ) {
         let ReaderKind::Watcher(watched) = &mut self.kind else { return };
         let watched = &mut watched[partition.0 as usize];
@@ -330,11 +330,11 @@ impl Reader {
                 (watched.cursor, watched.boot) = (Some(fed.through), *boot);
                 watched.alive = true;
             }
-            Err(FeedError::Compacted(_)) => {
+            Err(ChangesError::Compacted(_)) => {
                 ctx.counts.compacted += 1;
                 watched.cursor = None;
             }
-            Err(FeedError::Refused(_) | FeedError::Beyond(_) | FeedError::Diverged(_)) => {}
+            Err(ChangesError::Refused(_) | ChangesError::Beyond(_) | ChangesError::Diverged(_)) => {}
         }
     }
 }

@@ -6,7 +6,7 @@ use super::service::Service;
 use crate::api::WatchResponse;
 use crate::blocking;
 use crate::machine::{Accounts, Rights, Step, Watchers};
-use crate::namespace::{Listener, Namespace, Snapshot};
+use crate::namespace::{Namespace, Snapshot, Wakeups};
 use crate::refusal::Refusal;
 use crate::server::limits::permits::{Limits, Permit, Room};
 use crate::server::limits::throttle::Excess;
@@ -49,7 +49,7 @@ pub(crate) struct WatchStream {
     watchers: Watchers,
     room: Room,
     requests: Fuse<ReadyChunks<Input>>,
-    listener: Listener,
+    wakeups: Wakeups,
     ticks: Interval,
     /// The namespace's ID, from the first request on.
     id: Option<u64>,
@@ -79,12 +79,12 @@ impl WatchStream {
         let mut ticks = tokio::time::interval_at(first_tick(namespace), PROGRESS_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let requests = input.ready_chunks(REQUESTS_MAX).fuse();
-        let listener = namespace.listen();
+        let wakeups = namespace.listen();
         WatchStream {
             watchers: Watchers::default(),
             room: Room::default(),
             requests,
-            listener,
+            wakeups,
             ticks,
             id: None,
             allowed_by: Accounts::default(),
@@ -110,7 +110,7 @@ impl WatchStream {
                 }
                 _ = self.ticks.tick() => self.watchers.tick(),
                 () = std::future::ready(()), if !is_idle => {}
-                () = self.listener.woken() => {}
+                () = self.wakeups.woken() => {}
             }
             let Some(id) = self.id else {
                 is_idle = true;
@@ -123,7 +123,7 @@ impl WatchStream {
                     }
                     return Ok((response, id, permit));
                 }
-                (Step::Idle, _) => is_idle = !self.listener.begin_round(&mut self.watchers, id),
+                (Step::Idle, _) => is_idle = !self.wakeups.begin_round(&mut self.watchers, id),
                 _ => {
                     is_idle = false;
                     tokio::task::yield_now().await;

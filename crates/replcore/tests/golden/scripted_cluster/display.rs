@@ -1,8 +1,8 @@
 //! How scripts show messages, effects and entries.
 
 use replcore::{
-    Answer, Body, CommittedChanges, Effect, FeedError, KeyVersion, Membership, Message, PersistRecord, TransactionBody,
-    TransactionMessage,
+    Answer, Body, ChangesError, CommittedChanges, Effect, KeyVersion, Membership, Message, PersistRecord,
+    TransactionBody, TransactionMessage,
 };
 use types::{AttemptId, Batch, EndedGrants, Entry, Expiry, Lifetime, OperationResult, Record, RecordKey, RecordKind};
 
@@ -249,7 +249,7 @@ fn answer(answer: &Answer) -> String {
 }
 
 /// What a watcher gets.
-pub(crate) fn changes(changes: &Result<CommittedChanges, FeedError>) -> String {
+pub(crate) fn changes(changes: &Result<CommittedChanges, ChangesError>) -> String {
     match changes {
         Ok(found) => {
             let change = |change: &replcore::ChangedKey| {
@@ -259,10 +259,10 @@ pub(crate) fn changes(changes: &Result<CommittedChanges, FeedError>) -> String {
             let changes: Vec<_> = found.changes.iter().map(change).collect();
             format!("[{}] through {}", changes.join(", "), found.through)
         }
-        Err(FeedError::Compacted(oldest)) => format!("an error: the oldest entry is {oldest}"),
-        Err(FeedError::Beyond(end)) => format!("an error: only {end} is committed"),
-        Err(FeedError::Diverged(_)) => "an error: another history".to_owned(),
-        Err(FeedError::Refused(code)) => format!("an error: {code:?}"),
+        Err(ChangesError::Compacted(oldest)) => format!("an error: the oldest entry is {oldest}"),
+        Err(ChangesError::Beyond(end)) => format!("an error: only {end} is committed"),
+        Err(ChangesError::Diverged(_)) => "an error: another history".to_owned(),
+        Err(ChangesError::Refused(code)) => format!("an error: {code:?}"),
     }
 }
 

@@ -6,7 +6,7 @@ use crate::event_queue::{MS, Micros, WALL_CLOCK_MS};
 use crate::events::{NodeInput, ProcessEvent, Subscription, WorldEvent};
 use crate::network::Endpoint;
 use bytes::Bytes;
-use replcore::FeedError;
+use replcore::ChangesError;
 use types::{Expiry, Lifetime, PartitionId, Seq};
 
 /// When to propose the deletion of an expired key again.
@@ -33,7 +33,7 @@ impl Node {
                 let fed = replica.committed_after(told.after, bytes_max).and_then(|fed| {
                     // P84 (cursors know their history): a watcher that is refused in vain never reaches the end.
                     let fits = replica.continues(told.after, told.boot);
-                    fits.then(|| (fed, replica.boot())).ok_or(FeedError::Diverged(replica.boot()))
+                    fits.then(|| (fed, replica.boot())).ok_or(ChangesError::Diverged(replica.boot()))
                 });
                 let (after, number) = (told.after, told.number);
                 let through = fed.as_ref().ok().map(|(fed, _)| fed.through);

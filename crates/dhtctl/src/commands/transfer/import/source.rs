@@ -9,11 +9,12 @@ use crate::terminal::progress::Progress;
 use clap::Args;
 use daemon::Failure;
 use daemon::input::Encoding;
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -118,7 +119,7 @@ impl Source {
                 };
                 let (input, hints) = (input.clone(), hints.clone());
                 std::thread::spawn(move || {
-                    let mut input = input.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut input = input.lock();
                     let rewound = input.rewind().map_err(files::unreadable);
                     let outcome = rewound.and_then(|()| files::read(of_bytes.reading(&mut *input), &hints, &sink));
                     sink.end(outcome.map_err(Failure::usage));

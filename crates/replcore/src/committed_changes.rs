@@ -40,7 +40,7 @@ pub struct CommittedChanges {
 
 /// Why there are no changes to show.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FeedError {
+pub enum ChangesError {
     /// The replica does not serve clients.
     Refused(ErrorCode),
     /// The next entry is gone. Contains the oldest one that is left.
@@ -71,14 +71,14 @@ impl Replica {
     /// one.
     ///
     /// # Errors
-    /// [`FeedError`] says why there is nothing to show.
-    pub fn committed_after(&self, after: Seq, bytes_max: usize) -> Result<CommittedChanges, FeedError> {
-        let end = self.serves_through().ok_or_else(|| FeedError::Refused(self.refusal()))?;
+    /// [`ChangesError`] says why there is nothing to show.
+    pub fn committed_after(&self, after: Seq, bytes_max: usize) -> Result<CommittedChanges, ChangesError> {
+        let end = self.serves_through().ok_or_else(|| ChangesError::Refused(self.refusal()))?;
         if after > end {
-            return Err(FeedError::Beyond(end));
+            return Err(ChangesError::Beyond(end));
         }
         let log = &self.local.data.log;
-        let entries = log.following(after, end).ok_or_else(|| FeedError::Compacted(log.oldest()))?;
+        let entries = log.following(after, end).ok_or_else(|| ChangesError::Compacted(log.oldest()))?;
         let mut found = CommittedChanges { changes: Vec::new(), through: after };
         let mut bytes = 0;
         for entry in entries {
