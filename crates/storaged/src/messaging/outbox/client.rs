@@ -16,7 +16,7 @@ use crate::messaging::outbox::responses;
 use dispatcher::Response;
 use dispatcher::memory::{Held, REQUESTS, STREAMS};
 use futures::task::AtomicWaker;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::task::{Context, Poll};
 use std::time::Duration;

@@ -121,7 +121,7 @@ impl Load {
                 for key in load.keys.iter().skip(writer).step_by(count) {
                     load.client.put(key.clone(), load.value.clone(), Condition::None).await?;
                 }
-                Ok(())
+                Ok::<(), Error>(())
             });
         }
         while let Some(ended) = writers.join_next().await {
