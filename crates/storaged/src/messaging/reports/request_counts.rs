@@ -124,7 +124,7 @@ impl RequestCounts {
         let (reads, writes) = (per_second(counts.reads), per_second(counts.writes));
         counts.latencies_us.reset();
         (counts.since, counts.reads, counts.writes) = (Instant::now(), 0, 0);
-        Some(v1::Traffic { reads, writes, latencies_us, counts: latency_counts, ..Default::default() })
+        Some(v1::Traffic { reads, writes, latencies_us, counts: latency_counts })
     }
 }
 
