@@ -238,13 +238,13 @@ def own_authority(trial: Trial) -> None:
     """Helm stores the key with each revision, and the README's commands must remove it from all."""
     trial.shell("dhtctl --identity-dir id cert init --valid 3650d")
     files = "identity.authority=id/authority.json,identity.host=id/host.json,identity.user=id/user.json"
-    values = SMALL.removeprefix("identity.generate=true,")
     trial.shell(
         f"helm install store deploy/helm --namespace store --create-namespace {WAIT} "
-        f"--set image=REGISTRY/ringleader:A,{values} --set-file {files}"
+        f"--set image=REGISTRY/ringleader:A,partitions=16 --set-file {files}"
     )
     trial.require(len(trial.secrets_with_the_authority()) == 2, "the check doesn't find the key")
     trial.shell(f"{DHTCTL} setr kept 1")
+    trial.upgrade_with_a_pod_down("viewleader-0")
     trial.follow("Your own authority")
     trial.require(trial.secrets_with_the_authority() == [], "a secret has the authority's key")
     trial.require(trial.shell(f"{DHTCTL} getr kept").strip() == "1", "a key is lost")
