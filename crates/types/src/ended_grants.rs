@@ -2,6 +2,8 @@
 
 use crate::encoding::{MalformedBatch, put_varint, take_varint};
 use crate::ids::FencingToken;
+use crate::limits::LOCK_CLAIMS_MAX;
+use crate::protocol_level::ProtocolLevel;
 use bytes::{Buf, Bytes, BytesMut};
 
 /// A statement of the viewleaders: "All grants up to token `through` have ended, except those in `held`."
@@ -16,8 +18,10 @@ pub struct EndedGrants {
 }
 
 impl EndedGrants {
-    /// The most tokens in `held`. The viewleaders choose `through` accordingly.
-    pub const HELD_MAX: usize = 4096;
+    /// The most tokens in `held`: all locks that a cluster can hold.
+    pub const HELD_MAX: usize = LOCK_CLAIMS_MAX;
+    /// Release 0.7 takes a stored statement with more for damage.
+    const HELD_MAX_0_7: usize = 4096;
 
     /// The statement about all tokens up to `through`, or up to a lower one if more than [`EndedGrants::HELD_MAX`] are held.
     pub fn new(through: FencingToken, held: impl IntoIterator<Item = FencingToken>) -> EndedGrants {
@@ -25,10 +29,21 @@ impl EndedGrants {
         let mut held: Vec<FencingToken> = held.into_iter().filter(is_covered).collect();
         held.sort_unstable();
         held.dedup();
-        let through =
-            held.get(EndedGrants::HELD_MAX).map_or(through, |first_left_out| FencingToken(first_left_out.0 - 1));
-        held.truncate(EndedGrants::HELD_MAX);
-        EndedGrants { through, held }
+        EndedGrants { through, held }.with_at_most(EndedGrants::HELD_MAX)
+    }
+
+    /// As much of the statement as all servers at this level can read.
+    #[must_use]
+    pub fn at_level(self, level: ProtocolLevel) -> EndedGrants {
+        if level >= ProtocolLevel::V0_8 { self } else { self.with_at_most(EndedGrants::HELD_MAX_0_7) }
+    }
+
+    fn with_at_most(mut self, held_max: usize) -> EndedGrants {
+        if let Some(first_left_out) = self.held.get(held_max) {
+            self.through = FencingToken(first_left_out.0 - 1);
+            self.held.truncate(held_max);
+        }
+        self
     }
 
     /// The last token that this statement is about.
@@ -122,13 +137,18 @@ mod tests {
         }
     }
 
-    /// Guards against a statement that grows with the number of locks, and against one that leaves out a held lock.
+    /// Guards against a statement that release 0.7 can't read, against one that leaves out a held lock, and against ended grants
+    /// that no statement covers.
     #[test]
-    fn a_statement_about_many_held_locks_covers_fewer_tokens() {
-        let most = EndedGrants::HELD_MAX as u64;
+    fn a_statement_about_many_held_locks_covers_fewer_tokens_at_level_0_7() {
+        let most = EndedGrants::HELD_MAX_0_7 as u64;
         let held = |count: u64| (1..=count).map(|number| FencingToken(2 * number));
-        assert_eq!(EndedGrants::new(FencingToken(1_000_000), held(most)).through(), FencingToken(1_000_000));
-        let statement = EndedGrants::new(FencingToken(1_000_000), held(most + 9));
+        let at = |level, count| EndedGrants::new(FencingToken(1_000_000), held(count)).at_level(level);
+        let of_all_locks = at(ProtocolLevel::V0_8, LOCK_CLAIMS_MAX as u64);
+        assert_eq!(of_all_locks.through(), FencingToken(1_000_000));
+        assert_eq!(EndedGrants::decode(of_all_locks.encode()), Ok(of_all_locks));
+        assert_eq!(at(ProtocolLevel::V0_7, most).through(), FencingToken(1_000_000));
+        let statement = at(ProtocolLevel::V0_7, most + 9);
         assert_eq!((statement.through(), statement.held().len()), (FencingToken(2 * most + 1), most as usize));
         assert!(
             held(most + 9).all(|token| !statement.contains(token)) && statement.contains(FencingToken(2 * most + 1))

@@ -1,5 +1,7 @@
 //! How many fencing tokens a partition remembers. `fencing.rs` explains when it forgets them.
 
+use types::FencingToken;
+
 /// What a primary knows about the number of its fence records.
 #[derive(Clone, Hash, Debug)]
 pub(super) struct FenceRecords {
@@ -8,6 +10,9 @@ pub(super) struct FenceRecords {
     pub(super) count: usize,
     /// With more records, the primary asks which grants have ended.
     pub(super) count_max: usize,
+    /// The last token that the stored statement is about, once it has been read. The statement can be long, and says nothing about
+    /// new grants.
+    pub(super) ended_through: Option<FencingToken>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -25,6 +30,6 @@ pub(super) enum Stage {
 
 impl FenceRecords {
     pub(super) fn new(count_max: usize) -> FenceRecords {
-        FenceRecords { stage: Stage::Uncounted, count: 0, count_max }
+        FenceRecords { stage: Stage::Uncounted, count: 0, count_max, ended_through: None }
     }
 }

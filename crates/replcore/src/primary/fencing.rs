@@ -37,6 +37,9 @@ use bytes::{Bytes, BytesMut};
 use types::encoding::{put_varint, take_varint};
 use types::{Batch, Change, EndedGrants, Fence, FencingToken, Page, RecordKey, RecordKind, Seq};
 
+/// A record takes about as much space as this many held tokens in a statement.
+const HELD_PER_RECORD: usize = 32;
+
 /// How a write's token compares with the newest one.
 pub(super) enum FenceCheck {
     /// Older, or its grant has ended: the write is rejected. This depends on the log up to `seen`.
@@ -95,9 +98,12 @@ impl Primary {
         if fence.token == newest {
             return Ok(FenceCheck::Current { seen });
         }
-        let (ended, seen) = ended_grants(data, state)?;
-        if ended.contains(fence.token) {
-            return Ok(FenceCheck::Outdated { newest: ended.through(), seen });
+        if self.fence_records.ended_through.is_none_or(|through| fence.token <= through) {
+            let (ended, seen) = ended_grants(data, state)?;
+            self.fence_records.ended_through = Some(ended.through());
+            if ended.contains(fence.token) {
+                return Ok(FenceCheck::Outdated { newest: ended.through(), seen });
+            }
         }
         if is_first {
             self.count_fence_record(local);
@@ -133,7 +139,8 @@ impl Primary {
             return Ok(());
         }
         let (known, _) = ended_grants(&local.data, state)?;
-        let ended = known.union(ended);
+        let ended = known.union(&ended.clone().at_level(local.level));
+        self.fence_records.ended_through = Some(ended.through());
         if ended != known {
             // This entry precedes those that delete records. So a replica that lacks a record has this statement
             // instead.
@@ -180,8 +187,9 @@ impl Primary {
         }
         let records = &mut self.fence_records;
         if records.stage == Stage::Deleting {
-            // The remaining locks are held. To ask again soon would not help.
-            records.count_max = local.settings.fence_records_max.max(2 * records.count);
+            // The remaining locks are held, so to ask again soon would not help. And a long statement must pay for itself.
+            let worthwhile = (2 * records.count).max(ended.held().len() / HELD_PER_RECORD);
+            records.count_max = local.settings.fence_records_max.max(worthwhile);
         }
         records.stage = Stage::Counted;
         self.ask_for_ended_grants(local);

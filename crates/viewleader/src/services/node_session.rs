@@ -472,7 +472,7 @@ impl Session {
                 self.leftovers.send_again();
                 self.send_leftovers().await?;
                 if heartbeat.wants_ended_grants {
-                    let ended = self.group.lock_table().read().locks().ended_grants();
+                    let ended = self.group.lock_table().read().locks().ended_grants().at_level(self.sent.level);
                     self.send(ToNode::GrantsEnded((&ended).into())).await?;
                 }
                 let clock_answer = self.compare_clocks(&heartbeat);
