@@ -11,6 +11,7 @@
 use crate::boots;
 use crate::replica::{Replica, Role};
 use bytes::Bytes;
+use rustc_hash::FxHashMap;
 use types::{Batch, BootId, Change, ErrorCode, Expiry, Lifetime, ProtocolLevel, RecordKind, Seq};
 
 /// A change of a client's key.
@@ -54,13 +55,14 @@ pub enum ChangesError {
 /// The changes of clients' keys among those of an entry.
 fn changed_keys(seq: Seq, mut changes: Vec<Change>) -> impl Iterator<Item = ChangedKey> {
     // A lifetime is a hidden record of the same entry.
-    let expiries: Vec<Change> = changes.extract_if(.., |change| change.key.kind == RecordKind::Expiry).collect();
+    let expiries = changes.extract_if(.., |change| change.key.kind == RecordKind::Expiry);
+    let expiries: FxHashMap<Bytes, Option<Bytes>> = expiries.map(|change| (change.key.name, change.value)).collect();
     let of_clients = changes.into_iter().filter(|change| change.key.kind == RecordKind::User);
     of_clients.map(move |change| {
-        let hidden = expiries.iter().find(|hidden| hidden.key.name == change.key.name);
-        let lifetime = hidden.and_then(|hidden| Some(Expiry::decode(hidden.value.as_ref()?).ok()?.lifetime));
-        // A client's delete leaves the hidden record behind.
-        let expired = hidden.is_some_and(|hidden| hidden.value.is_none());
+        let hidden = expiries.get(&change.key.name);
+        let lifetime = hidden.and_then(|hidden| Some(Expiry::decode(hidden.as_ref()?).ok()?.lifetime));
+        // P94 (no orphans): a client's delete leaves the hidden record to a later entry.
+        let expired = hidden.is_some_and(Option::is_none);
         let expires_at_ms = if let Some(Lifetime::Until(time_ms)) = lifetime { Some(time_ms) } else { None };
         ChangedKey { seq, key: change.key.name, value: change.value, lifetime, expires_at_ms, expired }
     })

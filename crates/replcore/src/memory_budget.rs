@@ -11,8 +11,8 @@
 //! The other half: a quarter for what clients and peers have in flight, an eighth for the state's cache, and an eighth
 //! for the program itself, with the timers of TTLs.
 //!
-//! The engine's index grows with the data and can't be given up, and neither can watches. The replicas make room for both,
-//! with up to half of their share.
+//! The engine's index grows with the data and can't be given up, and neither can watches and the timers of leases. The replicas
+//! make room for this *pinned* memory, with up to half of their share.
 
 use crate::settings::Settings;
 
@@ -23,8 +23,8 @@ const CACHE: usize = 8;
 const PROGRAM: usize = 8;
 const TIMERS: usize = 1;
 /// Of the replicas' share.
-const INDEX_MAX: usize = 16;
-const _: () = assert!(REPLICAS + TRAFFIC + CACHE + PROGRAM == 64 && TIMERS < PROGRAM && 2 * INDEX_MAX <= REPLICAS);
+const PINNED_MAX: usize = 16;
+const _: () = assert!(REPLICAS + TRAFFIC + CACHE + PROGRAM == 64 && TIMERS < PROGRAM && 2 * PINNED_MAX <= REPLICAS);
 
 // Shares of the replicas' memory, in fifths.
 /// What is written between two trims.
@@ -42,8 +42,8 @@ const _: () = assert!(LOG_BY_GROUPS <= KEPT && KEPT + WRITTEN <= NEARLY_FULL && 
 pub struct MemoryBudget {
     /// For the whole process, in bytes.
     pub bytes: usize,
-    /// What the engine's index and the watches take of that now.
-    pub index: usize,
+    /// What the engine's index, the watches and the timers of leases take of that now.
+    pub pinned: usize,
 }
 
 /// What one or more replicas keep in memory, in bytes.
@@ -78,12 +78,17 @@ impl MemoryBudget {
 
     /// The budget of a node without data.
     pub const fn new(bytes: usize) -> MemoryBudget {
-        MemoryBudget { bytes, index: 0 }
+        MemoryBudget { bytes, pinned: 0 }
     }
 
     /// For the replicas.
     pub fn replicas(self) -> usize {
-        self.bytes / 64 * REPLICAS - self.index.min(self.bytes / 64 * INDEX_MAX)
+        self.bytes / 64 * REPLICAS - self.pinned.min(self.pinned_max())
+    }
+
+    /// The most pinned memory that the replicas make room for.
+    pub fn pinned_max(self) -> usize {
+        self.bytes / 64 * PINNED_MAX
     }
 
     /// For what clients and peers have in flight.
@@ -200,7 +205,7 @@ mod tests {
     /// Guards against an index that comes on top of the budget, and against one that leaves no room for writes.
     #[test]
     fn the_replicas_make_room_for_the_index() {
-        let replicas = |index: usize| MemoryBudget { index: index * MIB, ..BUDGET }.replicas() / MIB;
+        let replicas = |index: usize| MemoryBudget { pinned: index * MIB, ..BUDGET }.replicas() / MIB;
         assert_eq!([0, 40, 64, 1_000].map(replicas), [128, 88, 64, 64]);
     }
 

@@ -453,6 +453,12 @@ impl Replica {
         self.local.data.overlay.newest(key).is_some()
     }
 
+    /// The version of a record as of the last committed entry, if the state does not contain that yet. `Some(None)`: it is deleted.
+    pub fn unapplied_version(&self, key: &RecordKey) -> Option<Option<Seq>> {
+        let version = self.local.data.overlay.newest_at(key, self.local.data.committed)?;
+        Some(version.value.is_some().then_some(version.seq))
+    }
+
     /// Memory used by changes that the state does not contain yet.
     pub fn unapplied_bytes(&self) -> usize {
         self.local.data.overlay.bytes()

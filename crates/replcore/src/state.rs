@@ -39,9 +39,14 @@ pub trait State {
         true
     }
 
+    /// Whether the key may have a [timer](crate::Effect::StartKeyTimer) at all. This too saves a read.
+    fn may_have_timer(&self, _key: &Bytes) -> bool {
+        true
+    }
+
     /// The keys whose [timers](crate::Effect::StartKeyTimer) wait for the end of this lease, or have run out with it.
-    fn keys_of_lease(&self, _lease: LeaseId) -> Vec<Bytes> {
-        Vec::new()
+    fn keys_of_lease(&self, _lease: LeaseId) -> Box<dyn Iterator<Item = Bytes> + '_> {
+        Box::new(std::iter::empty())
     }
 
     /// All records of one kind, in the order of their names. It is called at the start of a term, for kinds that have

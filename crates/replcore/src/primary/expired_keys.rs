@@ -83,6 +83,14 @@ impl Primary {
         Ok(())
     }
 
+    /// P94 (no orphans): appends the deletion of the hidden records whose keys were deleted or overwritten since the last flush.
+    pub(super) fn delete_orphans(&mut self, local: &mut LocalReplica, state: &dyn State) -> Result<(), StateDamaged> {
+        for orphans in self.key_expiry.take_orphans(&local.data, state)?.chunks(KEYS_MAX) {
+            self.append_expiry(local, state, orphans.to_vec())?;
+        }
+        Ok(())
+    }
+
     /// The TTL of the key's committed version.
     pub(super) fn committed_ttl(
         &self,

@@ -15,10 +15,12 @@
 //! - **Leases.** The lifetime can be that of a lease. Then the driver waits until the viewleaders say that the lease
 //!   has ended, and takeovers here make no difference. `lease_keys.rs` is faster, for the keys that the viewleaders know of.
 //! - **Locked keys** expire after their transaction.
-//! - **Leftovers.** If a key is written again without a lifetime, the hidden record of its old version stays until that
-//!   lifetime ends. Then it is deleted alone. There is at most one such record per key.
+//! - **Orphans.** P94 (no orphans): if a key is deleted, or written again without a lifetime, its hidden record is an *orphan*. An
+//!   entry of its own deletes it, in the same flush. It can't be the client's entry: watchers recognise an expiry by an entry that
+//!   deletes both records.
 //!
-//! When a term begins to serve, the primary reads the hidden records page by page, like a scan.
+//! When a term begins to serve, the primary reads the hidden records page by page, like a scan. The timer of an orphan among them is
+//! due at once, so the driver sets the pace at which they go.
 
 use super::transactions::LockTable;
 use crate::effect::Effect;
@@ -39,6 +41,10 @@ pub(super) struct KeyExpiry {
     has_listed: bool,
     /// Whether a lifetime has begun or ended in this term.
     has_changed: bool,
+    /// Whether earlier terms have left a lifetime.
+    has_inherited: bool,
+    /// Keys that were written or deleted since the last flush, while their hidden records were left alone.
+    replaced: Vec<Bytes>,
 }
 
 fn hidden_record(key: &Bytes) -> RecordKey {
@@ -57,12 +63,39 @@ pub(super) fn lifetime(
     key: &Bytes,
     version: Seq,
 ) -> Result<Option<Lifetime>, StateDamaged> {
+    Ok(newest_expiry(data, state, key)?.filter(|expiry| expiry.version == version).map(|expiry| expiry.lifetime))
+}
+
+/// The key's hidden record as of the end of the log. It may be an orphan.
+fn newest_expiry(data: &PartitionData, state: &dyn State, key: &Bytes) -> Result<Option<Expiry>, StateDamaged> {
     let (hidden, _) = data.newest(&hidden_record(key), state)?;
-    let expiry = hidden.map(|record| Expiry::decode(&record.value)).transpose().map_err(|_| StateDamaged)?;
-    Ok(expiry.filter(|expiry| expiry.version == version).map(|expiry| expiry.lifetime))
+    hidden.map(|record| Expiry::decode(&record.value)).transpose().map_err(|_| StateDamaged)
+}
+
+/// Whether the key has this version at the end of the log.
+fn is_current(data: &PartitionData, state: &dyn State, key: &Bytes, version: Seq) -> Result<bool, StateDamaged> {
+    Ok(data.newest_version(&RecordKey::user(key.clone()), state)?.0 == Some(version))
 }
 
 impl KeyExpiry {
+    /// Starts a timer for each hidden record of a page.
+    pub(super) fn start_timers(
+        &mut self,
+        local: &mut LocalReplica,
+        state: &dyn State,
+        page: Page,
+    ) -> Result<(), StateDamaged> {
+        for item in page.items {
+            self.has_inherited = true;
+            let mut expiry = item.value.and_then(|value| Expiry::decode(&value).ok()).ok_or(StateDamaged)?;
+            if !is_current(&local.data, state, &item.name, expiry.version)? {
+                expiry.lifetime = Lifetime::Until(0);
+            }
+            local.outbox.push(Effect::StartKeyTimer { key: item.name, expiry });
+        }
+        Ok(())
+    }
+
     /// The timers for the last page of hidden records are started.
     pub(super) fn on_listed(&mut self) {
         self.has_listed = true;
@@ -88,6 +121,9 @@ impl KeyExpiry {
 
     /// These changes are about to be appended: the lifetimes among them belong to the versions that they create.
     pub(super) fn begin(&mut self, changes: &mut [Change], version: Seq) {
+        if self.has_changed || self.has_inherited || !self.has_listed {
+            self.note_replaced(changes);
+        }
         for change in changes.iter_mut().filter(|change| change.key.kind == RecordKind::Expiry) {
             self.has_changed = true;
             let Some(Ok(Expiry { lifetime, .. })) = change.value.as_ref().map(Expiry::decode) else { continue };
@@ -97,7 +133,38 @@ impl KeyExpiry {
         }
     }
 
-    /// The timers of these keys have run out. Returns the changes to append as the next entry.
+    /// A change of a hidden record directly follows that of its key.
+    fn note_replaced(&mut self, changes: &[Change]) {
+        for (place, change) in changes.iter().enumerate().filter(|(_, change)| change.key.kind == RecordKind::User) {
+            let is_own_record = |next: &Change| next.key.kind == RecordKind::Expiry && next.key.name == change.key.name;
+            if !changes.get(place + 1).is_some_and(is_own_record) {
+                self.replaced.push(change.key.name.clone());
+            }
+        }
+    }
+
+    /// P94 (no orphans): the orphans that entries have made since the last call, with the versions that they belonged to.
+    pub(super) fn take_orphans(
+        &mut self,
+        data: &PartitionData,
+        state: &dyn State,
+    ) -> Result<Vec<(Bytes, Seq)>, StateDamaged> {
+        let mut orphans = Vec::new();
+        for key in std::mem::take(&mut self.replaced) {
+            // The driver may not have heard of the newest changes yet.
+            let may_have_record =
+                !self.has_listed || state.may_have_timer(&key) || data.overlay.newest(&hidden_record(&key)).is_some();
+            if may_have_record
+                && let Some(Expiry { version, .. }) = newest_expiry(data, state, &key)?
+                && !is_current(data, state, &key, version)?
+            {
+                orphans.push((key, version));
+            }
+        }
+        Ok(orphans)
+    }
+
+    /// The timers of these keys have run out, or their versions are replaced. Returns the changes to append as the next entry.
     pub(super) fn on_expired(
         &mut self,
         local: &mut LocalReplica,
@@ -109,20 +176,17 @@ impl KeyExpiry {
         let keys: BTreeMap<Bytes, Seq> = keys.into_iter().collect();
         let (mut changes, mut expired, mut outdated) = (Vec::new(), Vec::new(), Vec::new());
         for (key, version) in keys {
-            if locks.conflict([(&key, true)]).is_some() {
-                continue; // the driver will ask again
-            }
-            let (current, _) = local.data.newest(&RecordKey::user(key.clone()), state)?;
-            if current.is_some_and(|record| record.seq == version) {
+            if is_current(&local.data, state, &key, version)? {
+                if locks.conflict([(&key, true)]).is_some() {
+                    continue; // the driver will ask again
+                }
                 changes.push(Change { key: RecordKey::user(key.clone()), value: None });
                 changes.push(Change { key: hidden_record(&key), value: None });
                 expired.push((key, version));
                 continue;
             }
             // The key was written or deleted since. The hidden record may belong to another version by now.
-            let (hidden, _) = local.data.newest(&hidden_record(&key), state)?;
-            let hidden = hidden.map(|record| Expiry::decode(&record.value)).transpose().map_err(|_| StateDamaged)?;
-            if hidden.is_some_and(|expiry| expiry.version == version) {
+            if newest_expiry(&local.data, state, &key)?.is_some_and(|expiry| expiry.version == version) {
                 changes.push(Change { key: hidden_record(&key), value: None });
                 expired.push((key, version));
             } else {
@@ -151,13 +215,4 @@ pub(super) fn committed_lifetime(
     let expiry = hidden.map(|record| Expiry::decode(&record.value)).transpose().map_err(|_| StateDamaged)?;
     // The record of an earlier version may still be there.
     Ok(expiry.filter(|expiry| expiry.version == version).map(|expiry| expiry.lifetime))
-}
-
-/// Starts a timer for each hidden record of a page.
-pub(super) fn start_timers(page: Page, outbox: &mut Outbox) -> Result<(), StateDamaged> {
-    for item in page.items {
-        let expiry = item.value.and_then(|value| Expiry::decode(&value).ok()).ok_or(StateDamaged)?;
-        outbox.push(Effect::StartKeyTimer { key: item.name, expiry });
-    }
-    Ok(())
 }

@@ -9,7 +9,7 @@ use super::{Deletion, Primary, key_expiry};
 use crate::local_replica::LocalReplica;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{AttemptId, Expiry, LeaseId, Lifetime, RecordKey, RecordKind, Seq};
 
 /// The most keys of one lease that one entry deletes.
@@ -31,11 +31,13 @@ impl Primary {
             return Ok(());
         }
         let hiding: BTreeSet<AttemptId> = self.hiding_attempts().collect();
+        let mut newest = None;
         for (lease, mut deletion) in std::mem::take(&mut self.ended_leases) {
             deletion.attempts.retain(|attempt| hiding.contains(attempt));
             let waits = deletion.is_done || !deletion.attempts.is_empty() || deletion.appended > local.data.committed;
             if !waits && !self.has_too_much_uncommitted(local) {
-                let keys = keys_of(local, state, lease)?;
+                let newest = newest.get_or_insert_with(|| newest_keys(local));
+                let keys = keys_of(local, state, lease, newest.remove(&lease).unwrap_or_default())?;
                 deletion.is_done = keys.is_empty();
                 if deletion.is_done {
                     let kind = ReadKind::KeysGone { lease, seen: local.data.log.last().seq };
@@ -52,24 +54,34 @@ impl Primary {
     }
 }
 
+/// The keys of each lease among the newest changes, for which the driver may have no timers yet.
+fn newest_keys(local: &LocalReplica) -> BTreeMap<LeaseId, BTreeSet<Bytes>> {
+    let mut keys: BTreeMap<LeaseId, BTreeSet<Bytes>> = BTreeMap::new();
+    for (key, version) in local.data.overlay.newest_of(RecordKind::Expiry) {
+        if let Some(Ok(Expiry { lifetime: Lifetime::Lease(lease), .. })) = version.value.as_ref().map(Expiry::decode) {
+            keys.entry(lease).or_default().insert(key.clone());
+        }
+    }
+    keys
+}
+
 /// Some of the keys that are bound to the lease at the end of the log, with their versions.
-fn keys_of(local: &LocalReplica, state: &dyn State, lease: LeaseId) -> Result<Vec<(Bytes, Seq)>, StateDamaged> {
-    let (data, lifetime) = (&local.data, Lifetime::Lease(lease));
-    let is_of_lease = |stored: &Bytes| Expiry::decode(stored).is_ok_and(|expiry| expiry.lifetime == lifetime);
-    // The driver has no timers for the newest changes yet.
-    let newest =
-        data.overlay.newest_of(RecordKind::Expiry).filter(|(_, it)| it.value.as_ref().is_some_and(is_of_lease));
-    let candidates: BTreeSet<Bytes> = newest.map(|(key, _)| key.clone()).chain(state.keys_of_lease(lease)).collect();
-    let mut keys = Vec::new();
-    for key in candidates {
-        if let (Some(version), _) = data.newest_version(&RecordKey::user(key.clone()), state)?
-            && key_expiry::lifetime(data, state, &key, version)? == Some(lifetime)
+fn keys_of(
+    local: &LocalReplica,
+    state: &dyn State,
+    lease: LeaseId,
+    newest: BTreeSet<Bytes>,
+) -> Result<Vec<(Bytes, Seq)>, StateDamaged> {
+    let mut keys = BTreeMap::new();
+    for key in state.keys_of_lease(lease).chain(newest) {
+        if let (Some(version), _) = local.data.newest_version(&RecordKey::user(key.clone()), state)?
+            && key_expiry::lifetime(&local.data, state, &key, version)? == Some(Lifetime::Lease(lease))
         {
-            keys.push((key, version));
+            keys.insert(key, version);
             if keys.len() == KEYS_MAX {
                 break;
             }
         }
     }
-    Ok(keys)
+    Ok(keys.into_iter().collect())
 }

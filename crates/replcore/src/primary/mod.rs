@@ -6,7 +6,7 @@
 //! - `mutations.rs`: evaluates writes and appends them
 //! - `replication.rs`: sends entries to the followers and commits them
 //! - `reads.rs`: confirms reads and answers them
-//! - `scans.rs` with `pages.rs`, `key_expiry.rs`, `fencing.rs`, `transactions/`: what clients can do beyond single writes and reads
+//! - `scans.rs` with `pages.rs` and `gaps.rs`, `key_expiry.rs`, `fencing.rs`, `transactions/`: what clients can do beyond single writes and reads
 //! - `expired_keys.rs`: deletes keys whose TTL is over before a request sees them
 //! - `lease_keys.rs`: deletes the keys of a lease that has ended, and reports when they are gone
 //! - `filling.rs`, `snapshot_sender.rs`: fill replicas that need more than the log
@@ -165,6 +165,7 @@ impl Primary {
     ) -> Result<(), StateDamaged> {
         match event {
             Event::Flush => {
+                self.delete_orphans(local, state)?;
                 self.delete_keys_of_leases(local, state)?;
                 self.begin_check(local);
                 self.flush(local);

@@ -1,11 +1,11 @@
 //! Reads: confirmed by a majority, then answered from what is committed.
 
+use super::Primary;
 use super::expired_keys::Ttl;
 use super::follower_progress::FollowerProgress;
 use super::pages::Stored;
 use super::read_queue::{ReadKind, WaitingRead};
 use super::scans::Scan;
-use super::{Primary, key_expiry};
 use crate::effect::{Answer, Effect, KeyVersion, RequestHandle};
 use crate::local_replica::LocalReplica;
 use crate::message::Body;
@@ -229,7 +229,7 @@ impl Primary {
             return self.answer_page(local, state, handle, scan, page);
         }
         let resume = page.resume.clone();
-        key_expiry::start_timers(page, &mut local.outbox)?;
+        self.key_expiry.start_timers(local, state, page)?;
         match resume {
             Some(after) => self.scans.begin_own(local, self.term, RecordKind::Expiry, &after),
             None => self.key_expiry.on_listed(),

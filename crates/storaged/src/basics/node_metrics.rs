@@ -9,7 +9,7 @@ use types::ErrorCode;
 
 /// Registers the node's metrics with their help texts.
 pub(crate) fn show_all(config: &Config) {
-    show_memory(config.memory(), MemoryUse::default());
+    show_memory(config.memory(), MemoryUse::default(), 0, 0);
     (0..config.shards).for_each(|index| drop(ShardMetrics::new(index)));
     show_counter("storaged_requests_total", "Clients' requests given to replicas on this node");
     describe_counter!("storaged_request_errors_total", "Requests that were not carried out, by the reason");
@@ -70,7 +70,7 @@ pub(crate) fn show_all(config: &Config) {
 }
 
 /// Shows what each part of the memory budget uses.
-pub(crate) fn show_memory(budget: MemoryBudget, replicas: MemoryUse) {
+pub(crate) fn show_memory(budget: MemoryBudget, replicas: MemoryUse, index: usize, lease_timers: usize) {
     gauge!("storaged_memory_budget_bytes").set(budget.bytes as f64);
     for (part, bytes) in [
         ("requests", replicas.requests),
@@ -78,7 +78,8 @@ pub(crate) fn show_memory(budget: MemoryBudget, replicas: MemoryUse) {
         ("history", replicas.history),
         ("traffic", memory::used()),
         ("cache", budget.cache()),
-        ("index", budget.index.saturating_sub(memory::WATCHES.used())),
+        ("index", index),
+        ("lease_timers", lease_timers),
         ("watches", memory::WATCHES.used()),
     ] {
         gauge!("storaged_memory_bytes", "part" => part).set(bytes as f64);

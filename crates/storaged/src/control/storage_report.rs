@@ -116,7 +116,12 @@ impl StorageCounter {
         self.reusable_bytes.store(contents.reusable_bytes, Relaxed);
         self.report.figures.lock().contents = Some(contents);
         self.memory.set_index(statistics.index_bytes);
-        node_metrics::show_memory(self.memory.budget(), self.memory.used());
+        node_metrics::show_memory(
+            self.memory.budget(),
+            self.memory.used(),
+            self.memory.index(),
+            self.memory.lease_timers(),
+        );
         let serving = self.reports.serving.partitions();
         metrics::gauge!("storaged_serving_partitions").set(serving.len() as f64);
         let (lagging, lag) = self.reports.serving.lag();

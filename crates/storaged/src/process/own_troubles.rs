@@ -1,8 +1,11 @@
 //! P37 (sick servers): the troubles that only storage nodes can have. [`daemon::health`] watches the rest.
 
+use crate::store::memory_account::MemoryAccount;
 use daemon::AgreedClock;
 use daemon::health::{Health, Source};
+use replcore::MemoryBudget;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use types::Time;
 use types::clocks::ODD_MS;
@@ -12,10 +15,11 @@ use wire::routes::Routes;
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Works until the node ends.
-pub(super) async fn watch(health: Health, agreed_clock: AgreedClock, routes: Routes) {
+pub(super) async fn watch(health: Health, agreed_clock: AgreedClock, routes: Routes, memory: Arc<MemoryAccount>) {
     loop {
         health.set(Source::Time, doubtful(agreed_clock.time()));
         health.set(Source::Detours, detour(&routes.relays()));
+        health.set(Source::Memory, beyond_the_budget(memory.lease_timers(), memory.budget()));
         tokio::time::sleep(CHECK_EVERY).await;
     }
 }
@@ -39,4 +43,11 @@ fn detour(relays: &BTreeMap<String, String>) -> Option<Trouble> {
         Severity::Warning
             .because(format!("it reaches {target} only through {relay}; repair the network between the two")),
     )
+}
+
+/// Reports timers of leases for which the replicas can't make room. Refusing such keys would not bound them: a failover brings
+/// more. An alarm would block the rolling restart that cures this.
+fn beyond_the_budget(lease_timers: usize, budget: MemoryBudget) -> Option<Trouble> {
+    let what = "its keys with a lease take more memory than its budget allows; give it more with --memory";
+    (lease_timers > budget.pinned_max()).then(|| Severity::Notice.because(what))
 }

@@ -207,7 +207,7 @@ impl NodeRuntime {
             engine: engine.clone(),
             reports,
             shards: shards.clone(),
-            memory,
+            memory: memory.clone(),
             snapshot_reader: snapshot_reader.clone(),
             view: durable_view.subscribe(),
             node: identity.node,
@@ -236,7 +236,7 @@ impl NodeRuntime {
         helpers.spawn(compactor.run(to_compact));
         helpers.spawn(progress.watch());
         helpers.spawn(disk_monitor.run(health.clone()));
-        helpers.spawn(own_troubles::watch(health, config.environment.agreed_clock(), routes));
+        helpers.spawn(own_troubles::watch(health, config.environment.agreed_clock(), routes, memory));
         admission.open(Arc::new(node));
         let engine_threads = [applier_thread, snapshot_thread, scan_thread];
         Ok(NodeRuntime { shards, shard_tasks, helpers, engine_threads, scrub, log, engine })

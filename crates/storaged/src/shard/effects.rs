@@ -120,7 +120,7 @@ impl Shard {
         }
         self.send_transaction_messages();
         self.ask_for_confirmations();
-        self.memory.report(&mut self.replicas);
+        self.memory.report(&mut self.replicas, self.expiry.timers.pinned_bytes());
         for (lease, begins) in self.expiry.timers.take_lease_changes() {
             self.context.reports.leases.rely(self.context.index, lease, begins);
         }

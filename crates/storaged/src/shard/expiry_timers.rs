@@ -2,8 +2,8 @@
 //!
 //! Timers are ordered by when they are due, so that the shard sleeps until the first one. A TTL ends at a time of day, so those
 //! timers follow the wall clock when it jumps. If there are too many timers, those that end last move to a
-//! [file](super::distant_timers). A timer in the file still fires if its key was written again meanwhile, and the replica ignores
-//! it.
+//! [file](super::distant_timers). A timer in the file can't be stopped. Such timers are pruned when they are many; one that fires
+//! is ignored by the replica. The timers of leases stay in memory, and the replicas make room for them.
 //!
 //! A timer stays until its replica stops it, and fires repeatedly until then. So a refused proposal to delete a key costs nothing
 //! but time. A key that is bound to a lease expires when the viewleaders report that the lease has ended, and not before.
@@ -24,6 +24,8 @@ const KEYS_MAX: usize = 256;
 const RETRY_MS: u64 = 5_000;
 /// The wall clock may jump, so the shard reads it at least this often while a TTL runs.
 const SLEEP_MAX_MS: u64 = 1_000;
+/// The pause between two blocks of the file that an idle shard prunes.
+const PRUNE_EVERY_MS: u64 = 2;
 /// The memory of a timer, without its key.
 const TIMER_BYTES: usize = 224;
 
@@ -41,7 +43,11 @@ pub(crate) struct ExpiryTimers {
     /// The memory that the timers of TTLs take, and its limit.
     bytes: usize,
     bytes_max: usize,
+    /// The memory of all other timers, which can't move to the file.
+    pinned_bytes: usize,
     distant: DistantTimers,
+    /// Roughly how many timers in the file their replicas have stopped.
+    stopped_in_file: usize,
     /// By slot: how often its replica has ceased to serve.
     tenures: FxHashMap<usize, u32>,
     /// How many timers in the file are still to be checked, because most timers there belong to replaced versions.
@@ -76,10 +82,15 @@ impl SlotTimers<'_> {
         self.clock.time()
     }
 
-    pub(crate) fn keys_of_lease(&self, lease: LeaseId) -> Vec<Bytes> {
+    pub(crate) fn keys_of_lease(&self, lease: LeaseId) -> impl Iterator<Item = Bytes> {
         let own = (self.slot, Bytes::new())..(self.slot + 1, Bytes::new());
         let keys = self.timers.leases.get(&lease).map(|bound| bound.keys.range(own));
-        keys.into_iter().flatten().map(|(_, key)| key.clone()).collect()
+        keys.into_iter().flatten().map(|(_, key)| key.clone())
+    }
+
+    /// True for every key while there are timers in the file.
+    pub(crate) fn may_have_timer(&self, key: &Bytes) -> bool {
+        self.timers.has_file() || self.timers.keys.get(&self.slot).is_some_and(|timers| timers.contains_key(key))
     }
 
     /// P31 (expired keys): whether the key's TTL may have ended. This is true for every key if a timer in the file may be due.
@@ -130,6 +141,8 @@ impl ExpiryTimers {
         if let Lifetime::Until(end_ms) = expiry.lifetime {
             self.ends.insert((end_ms, slot, key.clone()));
             self.bytes += TIMER_BYTES + key.len();
+        } else {
+            self.pinned_bytes += TIMER_BYTES + key.len();
         }
         self.keys
             .entry(slot)
@@ -155,6 +168,8 @@ impl ExpiryTimers {
         if let Lifetime::Until(end_ms) = timer.lifetime {
             self.ends.remove(&(end_ms, slot, key.clone()));
             self.bytes -= TIMER_BYTES + key.len();
+        } else {
+            self.pinned_bytes -= TIMER_BYTES + key.len();
         }
         if let Some(lease) = timer.lease().filter(|_| timer.lease() != stays_on)
             && let Some(bound) = self.leases.get_mut(&lease)
@@ -190,7 +205,10 @@ impl ExpiryTimers {
     /// Removes the timers of these versions.
     pub(crate) fn over(&mut self, slot: usize, keys: &[(Bytes, Seq)]) {
         for (key, version) in keys {
-            let Some(timers) = self.keys.get_mut(&slot) else { return };
+            let Some(timers) = self.keys.get_mut(&slot).filter(|timers| timers.contains_key(key)) else {
+                self.stopped_in_file = self.distant.len().min(self.stopped_in_file + 1);
+                continue;
+            };
             if timers.get(key).is_some_and(|timer| timer.version == *version)
                 && let Some((key, timer)) = timers.remove_entry(key)
             {
@@ -217,7 +235,8 @@ impl ExpiryTimers {
         let first_ms = self.ends.first().map(|(end_ms, ..)| *end_ms).into_iter().chain(self.next_distant_ms()).min();
         let left_ms = first_ms.map(|end_ms| end_ms.saturating_add(1).saturating_sub(passed_ms()));
         let end = left_ms.map(|left_ms| now.after_ms(left_ms.min(SLEEP_MAX_MS)));
-        self.due.first().map(|(due, ..)| *due).into_iter().chain(end).min()
+        let prune = self.is_mostly_stopped().then(|| now.after_ms(PRUNE_EVERY_MS));
+        self.due.first().map(|(due, ..)| *due).into_iter().chain(end).chain(prune).min()
     }
 
     /// The keys whose timers are due, by slot, and at most [`KEYS_MAX`] in all. `passed_ms` is as in [`ExpiryTimers::next`].
@@ -255,7 +274,20 @@ impl ExpiryTimers {
         self.keys.values().map(FxHashMap::len).sum::<usize>() + self.distant.len()
     }
 
+    /// The memory of the timers that can't move to the file.
+    pub(crate) fn pinned_bytes(&self) -> usize {
+        self.pinned_bytes
+    }
+
     // ------------------------------------------------------------------------------------------ the file
+
+    pub(crate) fn has_file(&self) -> bool {
+        self.distant.len() > 0
+    }
+
+    fn is_mostly_stopped(&self) -> bool {
+        2 * self.stopped_in_file > self.distant.len()
+    }
 
     fn tenure(&self, slot: usize) -> u32 {
         self.tenures.get(&slot).copied().unwrap_or(0)
@@ -289,18 +321,22 @@ impl ExpiryTimers {
             if is_mostly_replaced { before.min(self.to_prune + 2 * (self.distant.len() - before)) } else { 0 };
     }
 
-    /// Drops the outdated timers of one block of the file, so that the file doesn't grow while TTLs are renewed.
+    /// Drops the outdated timers of one block of the file, so that the file doesn't grow while TTLs are renewed, and
+    /// shrinks when keys are deleted.
     pub(crate) fn prune_file(
         &mut self,
         now: Moment,
         is_replaced: impl Fn(usize, &Bytes, Seq) -> bool,
     ) -> io::Result<()> {
-        if self.to_prune > 0 {
+        if self.to_prune > 0 || self.is_mostly_stopped() {
             let mut timers = self.distant.take_next()?;
             let checked = timers.len();
             timers.retain(|it| it.tenure == self.tenure(it.slot) && !is_replaced(it.slot, &it.key, it.version));
             // Timers that are still valid add to `to_prune` again when they return to the file.
             self.to_prune = self.to_prune.saturating_sub(checked.max(1) + 2 * timers.len());
+            // At least half of a block counts, so that pruning ends even if the estimate is too high.
+            let counted = (checked - timers.len()).max(checked.div_ceil(2));
+            self.stopped_in_file = self.stopped_in_file.saturating_sub(counted).min(self.distant.len());
             self.bring_back(timers, now);
         }
         Ok(())
@@ -469,6 +505,36 @@ mod tests {
             assert!(timers.len() < 25_000);
         }
         assert!(fire(&mut timers, WALL_CLOCK_MS + 60_000).is_superset(&(55_000..60_000).collect()));
+    }
+
+    /// P94 (no orphans). Guards against timers in the file that wait for the end of a long TTL although their keys are deleted.
+    #[test]
+    fn the_file_shrinks_when_its_timers_are_stopped() {
+        let mut timers = ExpiryTimers::new(400_000, std::env::temp_dir());
+        (0..20_000).for_each(|number| begin_bounded(&mut timers, 0, number, number, 86_400_000 + number));
+        let is_deleted = |version: u64| !version.is_multiple_of(100);
+        for number in (0..20_000).filter(|number| is_deleted(*number)) {
+            timers.over(0, &[(number.to_string().into(), Seq(number))]);
+        }
+        while timers.next(Moment(0), || WALL_CLOCK_MS) == Some(Moment(PRUNE_EVERY_MS)) {
+            timers.prune_file(Moment(0), |_, _, version| is_deleted(version.0)).unwrap();
+        }
+        assert!(timers.len() <= 2 * 200, "{} timers for 200 keys", timers.len());
+        assert!(fire(&mut timers, WALL_CLOCK_MS + 90_000_000).is_superset(&(0..20_000).step_by(100).collect()));
+    }
+
+    /// Guards against timers of leases that take memory beyond the budget unnoticed.
+    #[test]
+    fn the_memory_of_the_timers_of_leases_is_counted() {
+        let mut timers = ExpiryTimers::default();
+        let (a, long) = (Bytes::from("a"), Bytes::from(vec![b'x'; 1_000]));
+        timers.begin(3, &a, bound(7, 1), Moment(0));
+        timers.begin(4, &long, bound(8, 1), Moment(0));
+        timers.begin(4, &long, bound(9, 2), Moment(0));
+        assert_eq!(timers.pinned_bytes(), 2 * TIMER_BYTES + 1_001);
+        timers.over(3, &[(a, Seq(7))]);
+        timers.end(4);
+        assert_eq!(timers.pinned_bytes(), 0);
     }
 
     /// Guards against a burst that does nothing but delete expired keys.

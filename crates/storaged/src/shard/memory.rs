@@ -18,11 +18,20 @@ pub(super) struct ShardMemory {
     reported: MemoryUse,
     /// What the node's replicas needed when their memory was last divided.
     divided: usize,
+    /// What the shard's timers of leases took at the last report.
+    lease_timers: usize,
 }
 
 impl ShardMemory {
     pub(super) fn new(account: Arc<MemoryAccount>, shards: usize) -> ShardMemory {
-        ShardMemory { account, shards, used: MemoryUse::default(), reported: MemoryUse::default(), divided: 0 }
+        ShardMemory {
+            account,
+            shards,
+            used: MemoryUse::default(),
+            reported: MemoryUse::default(),
+            divided: 0,
+            lease_timers: 0,
+        }
     }
 
     /// Counts what a replica uses now.
@@ -31,8 +40,11 @@ impl ShardMemory {
         self.used.replace(std::mem::replace(&mut hosted.memory, memory), memory);
     }
 
-    /// Reports what the replicas use after a burst. If the node uses much more or less than before, the partitions get new limits.
-    pub(super) fn report(&mut self, replicas: &mut Replicas) {
+    /// Reports what the replicas and the timers of leases use after a burst. If the node uses much more or less than before, the partitions get new limits.
+    pub(super) fn report(&mut self, replicas: &mut Replicas, lease_timers: usize) {
+        if lease_timers != self.lease_timers {
+            self.account.change_lease_timers(std::mem::replace(&mut self.lease_timers, lease_timers), lease_timers);
+        }
         if self.used != self.reported {
             self.account.change(self.reported, self.used);
             self.reported = self.used;

@@ -78,8 +78,12 @@ impl State for PartitionState<'_> {
         self.timers.may_have_expired(key)
     }
 
-    fn keys_of_lease(&self, lease: LeaseId) -> Vec<Bytes> {
-        self.timers.keys_of_lease(lease)
+    fn may_have_timer(&self, key: &Bytes) -> bool {
+        self.timers.may_have_timer(key)
+    }
+
+    fn keys_of_lease(&self, lease: LeaseId) -> Box<dyn Iterator<Item = Bytes> + '_> {
+        Box::new(self.timers.keys_of_lease(lease))
     }
 
     fn list(&self, generation: Generation, kind: RecordKind) -> Result<Vec<(Bytes, Record)>, StateDamaged> {

@@ -19,6 +19,7 @@ const TRIM_AGAIN: Duration = Duration::from_secs(1);
 pub(crate) struct MemoryAccount {
     bytes: usize,
     index: AtomicUsize,
+    lease_timers: AtomicUsize,
     requests: AtomicUsize,
     log: AtomicUsize,
     history: AtomicUsize,
@@ -32,7 +33,8 @@ impl MemoryAccount {
     pub(crate) fn new(budget: MemoryBudget) -> MemoryAccount {
         MemoryAccount {
             bytes: budget.bytes,
-            index: AtomicUsize::new(budget.index),
+            index: AtomicUsize::new(budget.pinned),
+            lease_timers: AtomicUsize::new(0),
             requests: AtomicUsize::new(0),
             log: AtomicUsize::new(0),
             history: AtomicUsize::new(0),
@@ -43,7 +45,20 @@ impl MemoryAccount {
     }
 
     pub(crate) fn budget(&self) -> MemoryBudget {
-        MemoryBudget { bytes: self.bytes, index: self.index.load(Ordering::Relaxed).saturating_add(WATCHES.used()) }
+        MemoryBudget { bytes: self.bytes, pinned: self.index().saturating_add(WATCHES.used() + self.lease_timers()) }
+    }
+
+    pub(crate) fn index(&self) -> usize {
+        self.index.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn lease_timers(&self) -> usize {
+        self.lease_timers.load(Ordering::Relaxed)
+    }
+
+    /// Notes that a shard's timers of leases take `after` bytes now instead of `before`.
+    pub(crate) fn change_lease_timers(&self, before: usize, after: usize) {
+        self.lease_timers.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// Sets the memory that the engine's index takes.

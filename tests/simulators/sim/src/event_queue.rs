@@ -8,6 +8,8 @@ pub(crate) type Micros = u64;
 /// One millisecond.
 pub(crate) const MS: Micros = 1_000;
 pub(crate) const SECOND: Micros = 1_000 * MS;
+/// No run lasts so long.
+pub(crate) const BEYOND_THE_END: Micros = 86_400 * SECOND;
 /// How often the clients' lock gets a new fencing token.
 pub(crate) const GRANT: Micros = 50 * MS;
 /// What clocks show at the start. Large enough that a clock that is slow never becomes negative.

@@ -39,6 +39,7 @@ mod node;
 mod plan;
 mod readers;
 mod receipts;
+mod remains;
 mod settled;
 mod trace;
 mod transaction_client;

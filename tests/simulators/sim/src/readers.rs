@@ -6,7 +6,7 @@
 
 use crate::checker::{Action, Operation, Response};
 use crate::context::Context;
-use crate::event_queue::{BEGINNING_MS, MS, Micros, WALL_CLOCK_MS};
+use crate::event_queue::{BEGINNING_MS, BEYOND_THE_END, MS, Micros, WALL_CLOCK_MS};
 use crate::events::{Request, RequestBody, Subscription, WorldEvent};
 use crate::lister::Lister;
 use crate::network::Endpoint;
@@ -165,7 +165,7 @@ impl Reader {
     fn put(&mut self, ctx: &mut Context) {
         let key = Bytes::from(format!("t{}", ctx.random.below(EXPIRING_KEYS)));
         let value = Bytes::from(format!("{}.{}", self.number, self.counter));
-        let ttl_ms = ctx.random.between(1, 400);
+        let ttl_ms = if ctx.random.chance(200) { BEYOND_THE_END / MS } else { ctx.random.between(1, 400) };
         let kind = match ctx.random.below(10) {
             0 => MutationKind::Delete,
             1 | 2 => MutationKind::Put(value),
@@ -184,10 +184,12 @@ impl Reader {
         self.ask(ctx, partition, RequestBody::Mutate { id, stamp, mutation });
     }
 
-    /// A lease for the next request. Its ID is the time when it ends: often while the request is on its way, and sometimes before.
+    /// A lease for the next request. Its ID is the time when it ends: often while the request is on its way, and sometimes before,
+    /// or never.
     fn lease(&self, ctx: &mut Context) -> Lifetime {
         let longest_ms = [30, 400][ctx.random.index(2)];
-        let lease = LeaseId((ctx.now / MS + ctx.random.between(1, longest_ms)).saturating_sub(3).max(1));
+        let left_ms = if ctx.random.chance(200) { BEYOND_THE_END / MS } else { ctx.random.between(1, longest_ms) };
+        let lease = LeaseId((ctx.now / MS + left_ms).saturating_sub(3).max(1));
         ctx.invariants.leased(self.next_id(ctx), lease, ctx.now);
         Lifetime::Lease(lease)
     }

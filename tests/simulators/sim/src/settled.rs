@@ -23,6 +23,7 @@ pub(crate) enum Unsettled {
     ToMove(types::rebalance::Move),
     Surplus { partition: PartitionId, node: NodeId },
     InDoubt { partition: PartitionId, what: String },
+    Remains(String),
 }
 
 impl fmt::Display for Unsettled {
@@ -43,6 +44,7 @@ impl fmt::Display for Unsettled {
             Unsettled::InDoubt { partition, what } => {
                 write!(f, "{partition} has unfinished transactions: {what}")
             }
+            Unsettled::Remains(what) => write!(f, "{what} remains"),
             Unsettled::Watching { partition } => write!(f, "a watcher of {partition} has not seen all changes"),
             Unsettled::Expiring(partition) => write!(f, "a key of {partition} has not expired yet"),
             Unsettled::Waiting { client } => write!(f, "client {client} is waiting for an answer"),

@@ -4,7 +4,7 @@ use crate::checker::{self, Checked};
 use crate::client::Client;
 use crate::context::{Context, Counts};
 use crate::crash_trap::CrashTrap;
-use crate::event_queue::{MS, Micros};
+use crate::event_queue::{BEYOND_THE_END, MS, Micros};
 use crate::events::{Fault, ViewleaderEvent, WorldEvent};
 use crate::faults;
 use crate::invariants::Violation;
@@ -12,6 +12,7 @@ use crate::node::Node;
 use crate::plan::{Plan, Scenario};
 use crate::random::Random;
 use crate::readers::Reader;
+use crate::remains;
 use crate::settled::{self, Unsettled};
 use crate::trace::{Trace, TraceDetail};
 use crate::viewleaders::Viewleaders;
@@ -189,13 +190,15 @@ impl World {
         if let Some(client) = self.clients.iter().position(|client| !client.is_done()) {
             return Err(Unsettled::Waiting { client });
         }
-        if let Some(partition) = self.ctx.invariants.expiring().or(self.ctx.key_places.first().map(|it| it.1)) {
+        let of_a_lease = self.ctx.key_places.first().filter(|(lease, _)| lease.0 * MS < BEYOND_THE_END);
+        if let Some(partition) = self.ctx.invariants.expiring().or(of_a_lease.map(|it| it.1)) {
             return Err(Unsettled::Expiring(partition));
         }
         if let Some(partition) = self.readers.iter().find_map(|reader| reader.behind(&self.ctx)) {
             return Err(Unsettled::Watching { partition });
         }
         settled::check_nodes(view, &self.nodes, &self.ctx.disks, &self.ctx.machine_of)?;
+        remains::check(&self.nodes, &self.ctx.disks, view).map_err(Unsettled::Remains)?;
         self.viewleaders.next_move(&self.ctx).map_or(Ok(()), |planned| Err(Unsettled::ToMove(planned)))
     }
 

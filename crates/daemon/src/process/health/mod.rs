@@ -38,6 +38,7 @@ pub enum Source {
     OpenFiles,
     Time,
     Detours,
+    Memory,
 }
 
 /// The troubles of one server. Clones share them.

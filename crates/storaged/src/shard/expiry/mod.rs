@@ -53,7 +53,10 @@ impl Shard {
             let keyspace = Keyspace { partition: replica.partition(), generation: replica.meta().generation };
             let hidden = RecordKey { kind: RecordKind::Expiry, name: key.clone() };
             let is_other = |stored: Option<Seq>| stored.is_none_or(|stored| stored > version);
-            replica.applied().seq >= version && self.context.engine.version(keyspace, &hidden).is_ok_and(is_other)
+            match replica.unapplied_version(&hidden) {
+                Some(committed) => is_other(committed),
+                None => self.context.engine.version(keyspace, &hidden).is_ok_and(is_other),
+            }
         };
         self.expiry.timers.prune_file(self.now, is_replaced)?;
         self.make_room_for_timers();

@@ -21,7 +21,7 @@ use crate::store::engine_threads::prefetcher::Prefetch;
 use engine::Keyspace;
 use metrics::counter;
 use replcore::RequestDigest;
-use types::{ErrorCode, RecordKey, Stamp};
+use types::{ErrorCode, RecordKey, RecordKind, Stamp};
 use wire::requests::ClientOperation;
 
 const UNCONFIRMED: &str = "the viewleaders have not confirmed that they issued this fencing token; nothing was done, check the token and try again";
@@ -176,7 +176,12 @@ impl Shard {
         };
         let replica = &self.replicas.get(self.slot_of(partition))?.replica;
         let keyspace = Keyspace { partition, generation: replica.meta().generation };
-        let keys = names.into_iter().cloned().map(RecordKey::user);
+        // P94 (no orphans): a write looks for the key's hidden record if the timers in memory can't tell.
+        let reads_lifetime = request.operation.changes() && self.expiry.timers.has_file();
+        let kinds: &[RecordKind] =
+            if reads_lifetime { &[RecordKind::User, RecordKind::Expiry] } else { &[RecordKind::User] };
+        let keys =
+            names.into_iter().flat_map(|name| kinds.iter().map(|kind| RecordKey { kind: *kind, name: name.clone() }));
         let keys: Vec<_> =
             keys.filter(|key| !replica.has_unapplied(key) && !engine.has_cached(keyspace, key)).collect();
         (!keys.is_empty()).then_some(Prefetch { keyspace, keys })

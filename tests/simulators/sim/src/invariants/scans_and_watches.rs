@@ -2,7 +2,7 @@
 
 use super::committed_logs::CommittedLogs;
 use super::site::Verdict;
-use crate::event_queue::{MS, Micros, WALL_CLOCK_MS};
+use crate::event_queue::{BEYOND_THE_END, MS, Micros, WALL_CLOCK_MS};
 use bytes::Bytes;
 use replcore::{ChangedKey, CommittedChanges};
 use std::collections::BTreeMap;
@@ -160,8 +160,9 @@ impl ExpiringKeys {
         }
     }
 
-    /// A partition that has a key with a TTL.
+    /// A partition that has a key whose lifetime ends within the run.
     pub(super) fn any(&self) -> Option<PartitionId> {
-        self.values.iter().find(|(_, value)| value.lives_until.is_some()).map(|((partition, _), _)| *partition)
+        let ends = |value: &Value| value.lives_until.is_some_and(|until| until < BEYOND_THE_END);
+        self.values.iter().find(|(_, value)| ends(value)).map(|((partition, _), _)| *partition)
     }
 }

@@ -46,10 +46,16 @@ impl State for PartitionState<'_> {
         matches!(timer, Some(Expiry { lifetime: Lifetime::Until(end_ms), .. }) if *end_ms <= self.time.latest_ms)
     }
 
-    fn keys_of_lease(&self, lease: LeaseId) -> Vec<Bytes> {
-        let own =
-            self.timers.iter().filter(|((of, _), it)| *of == self.partition && it.lifetime == Lifetime::Lease(lease));
-        own.map(|((_, key), _)| key.clone()).collect()
+    fn may_have_timer(&self, key: &Bytes) -> bool {
+        self.timers.contains_key(&(self.partition, key.clone()))
+    }
+
+    fn keys_of_lease(&self, lease: LeaseId) -> Box<dyn Iterator<Item = Bytes> + '_> {
+        let own = self
+            .timers
+            .iter()
+            .filter(move |((of, _), it)| *of == self.partition && it.lifetime == Lifetime::Lease(lease));
+        Box::new(own.map(|((_, key), _)| key.clone()))
     }
 
     fn list(&self, _: Generation, kind: RecordKind) -> Result<Vec<(Bytes, Record)>, StateDamaged> {

@@ -49,6 +49,12 @@ impl Node {
         });
     }
 
+    /// The versions whose timers run.
+    pub(crate) fn timers(&self) -> impl Iterator<Item = (PartitionId, &Bytes, Seq)> {
+        let timers = self.process.iter().flat_map(|process| &process.timers);
+        timers.map(|((partition, key), expiry)| (*partition, key, expiry.version))
+    }
+
     pub(super) fn key_expires(&mut self, ctx: &mut Context, partition: PartitionId, key: Bytes, expiry: Expiry) {
         let Some(process) = &mut self.process else { return };
         let Expiry { version, lifetime } = expiry;
