@@ -2,14 +2,17 @@
 //!
 //! The state lags behind on purpose: if a record is written several times in a row, the state is written once. So a
 //! read looks for the record here first, and then in the state.
+//!
+//! Pages need the records in order. Most replicas never read a page, so that order is kept only while pages use it.
 
 use crate::stable_hash::hash_table;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
-use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
-use types::{Batch, Change, RecordKey, RecordKind, Seq};
+use std::ops::Bound;
+use types::{Batch, Change, RangeQuery, Record, RecordKey, RecordKind, Seq};
 
 /// Records with their new values and the entries that wrote them, ordered by record.
 type Changes = Vec<(RecordKey, Option<Bytes>, Seq)>;
@@ -40,10 +43,19 @@ impl Versions {
 pub(crate) struct Overlay {
     records: FxHashMap<RecordKey, Versions>,
     bytes: usize,
+    order: Option<Order>,
+}
+
+/// The names of the records in order. A record whose deletion is committed may be missing.
+#[derive(Clone, Debug)]
+struct Order {
+    names: BTreeSet<RecordKey>,
+    /// A page has been read since the state last took changes.
+    is_used: bool,
 }
 
 impl Hash for Overlay {
-    /// Without `bytes`, which follows from the records.
+    /// Without the fields that follow from the records.
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         hash_table(&self.records, hasher);
     }
@@ -53,11 +65,27 @@ impl Hash for Overlay {
 const VERSION_BYTES: usize = 96;
 /// Memory that a record needs here and on its way to the state, as measured.
 const RECORD_BYTES: usize = 288;
+/// Memory that a record needs in the [`Order`].
+const ORDERED_BYTES: usize = 64;
 /// A key must not keep a longer value in memory.
 const SHARED_BYTES_MAX: usize = 1024;
 
 fn weight(key: &RecordKey, value: Option<&Bytes>) -> usize {
     VERSION_BYTES + key.name.len() + value.map_or(0, Bytes::len)
+}
+
+/// The names between the bounds of a query.
+fn in_direction_of<'a>(query: &RangeQuery, names: &'a BTreeSet<RecordKey>) -> impl Iterator<Item = &'a RecordKey> {
+    let (kind, descending, (least, beyond)) = (query.kind, query.descending, query.range.bounds());
+    let end = match beyond {
+        Some(name) => Some(RecordKey { kind, name: name.max(least.clone()) }),
+        None => {
+            RecordKind::ALL.into_iter().find(|next| *next > kind).map(|kind| RecordKey { kind, name: Bytes::new() })
+        }
+    };
+    let mut within =
+        names.range((Bound::Included(RecordKey { kind, name: least }), end.map_or(Bound::Unbounded, Bound::Excluded)));
+    std::iter::from_fn(move || if descending { within.next_back() } else { within.next() })
 }
 
 impl Overlay {
@@ -67,6 +95,9 @@ impl Overlay {
             if value.as_ref().is_some_and(|value| value.len() > SHARED_BYTES_MAX) {
                 // The key shares the memory of this value, and may stay for later ones.
                 key.name = Bytes::copy_from_slice(&key.name);
+            }
+            if let Some(order) = self.order.as_mut().filter(|_| value.is_some()) {
+                order.names.insert(key.clone());
             }
             let newest = Version { seq, value };
             match self.records.entry(key) {
@@ -83,7 +114,7 @@ impl Overlay {
 
     /// Without keys and values, which share the memory of the log.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.records.len() * RECORD_BYTES
+        self.records.len() * RECORD_BYTES + self.order.as_ref().map_or(0, |order| order.names.len() * ORDERED_BYTES)
     }
 
     /// The newest version, committed or not.
@@ -102,20 +133,33 @@ impl Overlay {
         of_kind.map(|(key, versions)| (&key.name, &versions.newest))
     }
 
-    /// The `wanted` records of a kind, as of entry `at`, that were written after entry `after`, in no particular order. Deleted
-    /// records are left out.
-    pub(crate) fn written_between(
-        &self,
-        kind: RecordKind,
-        wanted: impl Fn(&Bytes) -> bool,
-        after: Seq,
-        at: Seq,
-    ) -> impl Iterator<Item = (&Bytes, Seq, &Bytes)> {
-        let records = self.records.iter().filter(move |(key, _)| key.kind == kind && wanted(&key.name));
-        records.filter_map(move |(key, versions)| {
-            let version = versions.newest_at(at).filter(|version| version.seq > after)?;
-            Some((&key.name, version.seq, version.value.as_ref()?))
-        })
+    /// The first records of a query, as of the committed entry `at`, that were written after entry `after`. Deleted records are left
+    /// out. Returns one more than fit on a page, if there are more.
+    pub(crate) fn written_between(&mut self, query: &RangeQuery, after: Seq, at: Seq) -> Vec<(Bytes, Record)> {
+        let Overlay { records, order, .. } = self;
+        let order = order.get_or_insert_with(|| Order { names: records.keys().cloned().collect(), is_used: true });
+        order.is_used = true;
+        let (mut found, mut gone) = (Vec::new(), Vec::new());
+        for key in in_direction_of(query, &order.names) {
+            let Some(versions) = records.get(key).filter(|it| it.newest.value.is_some() || it.newest.seq > at) else {
+                // No later page has to pass this name again.
+                gone.push(key.clone());
+                continue;
+            };
+            if let Some(Version { seq, value: Some(value) }) = versions.newest_at(at)
+                && *seq > after
+                && query.range.contains(&key.name)
+            {
+                found.push((key.name.clone(), Record { seq: *seq, value: value.clone() }));
+                if found.len() > query.records_max {
+                    break;
+                }
+            }
+        }
+        for key in &gone {
+            order.names.remove(key);
+        }
+        found
     }
 
     /// Removes the changes of a truncated entry. The newest entry must be removed first.
@@ -149,6 +193,10 @@ impl Overlay {
         });
         if self.records.is_empty() {
             self.records.shrink_to(64);
+        }
+        self.order.take_if(|order| !std::mem::take(&mut order.is_used));
+        if let Some(order) = &mut self.order {
+            order.names.retain(|key| self.records.contains_key(key));
         }
     }
 
@@ -228,6 +276,32 @@ mod tests {
         assert_eq!(overlay.bytes(), VERSION_BYTES + 9);
         overlay.remove(Seq(2), &batch(&[second]));
         assert_eq!(overlay.bytes(), 0);
+    }
+
+    /// Guards against a page that passes the finished jobs of a queue again and again, and against an order that outlives its use.
+    #[test]
+    fn the_order_has_only_what_pages_need() {
+        let change = |name: u64, value: Option<&'static str>| Change {
+            key: RecordKey::user(format!("{name:03}").into()),
+            value: value.map(Bytes::from),
+        };
+        let query = RangeQuery::new(types::KeyRange::default(), types::RangePurpose::List);
+        let first = |overlay: &mut Overlay, at| {
+            let found = overlay.written_between(&RangeQuery { records_max: 1, ..query.clone() }, Seq(0), Seq(at));
+            (found[0].0.clone(), found.len(), overlay.order.as_ref().unwrap().names.len())
+        };
+        let mut overlay = Overlay::default();
+        overlay.append(Seq(1), (0..100).map(|name| change(name, Some("v"))).collect());
+        overlay.append(Seq(2), (0..90).map(|name| change(name, None)).collect());
+        assert_eq!(first(&mut overlay, 1), ("000".into(), 2, 100), "the deletions are not committed");
+        assert_eq!(first(&mut overlay, 2), ("090".into(), 2, 10));
+        overlay.append(Seq(3), vec![change(7, Some("again"))]);
+        assert_eq!(first(&mut overlay, 3), ("007".into(), 2, 11));
+        overlay.applied(Seq(2));
+        assert_eq!(first(&mut overlay, 3), ("007".into(), 1, 1));
+        overlay.applied(Seq(2));
+        overlay.applied(Seq(2));
+        assert!(overlay.order.is_none());
     }
 
     /// P61 (large partitions). Guards against a run that grows with the backlog, and against a state that differs from the log

@@ -17,6 +17,7 @@ mod fence_records;
 pub(crate) mod fencing;
 pub(crate) mod filling;
 mod follower_progress;
+mod gaps;
 mod key_expiry;
 mod lag;
 mod lease_keys;

@@ -32,30 +32,27 @@ impl Stored {
         self.records.iter().map(|(name, record)| name.len() + record.value.len()).sum()
     }
 
-    /// Drops the records that are hidden, or that a committed entry has replaced or deleted since.
-    pub(super) fn drop_outdated(&mut self, data: &PartitionData, query: &RangeQuery) {
+    /// Drops the records that are hidden, or that a committed entry has replaced or deleted since. If the first record is among them,
+    /// returns the last name of that gap.
+    pub(super) fn drop_outdated(&mut self, data: &PartitionData, query: &RangeQuery) -> Option<Bytes> {
         let (applied, at) = (self.applied, data.committed);
         let is_outdated = |name: &Bytes| {
             let key = RecordKey { kind: query.kind, name: name.clone() };
             data.overlay.newest_at(&key, at).is_some_and(|version| version.seq > applied)
         };
-        self.records.retain(|(name, _)| query.range.contains(name) && !(applied < at && is_outdated(name)));
+        let is_kept = |name: &Bytes| query.range.contains(name) && !(applied < at && is_outdated(name));
+        let gap = self.records.iter().map(|(name, _)| name).take_while(|name| !is_kept(name)).last().cloned();
+        self.records.retain(|(name, _)| is_kept(name));
+        gap
     }
 
     /// The page as of the last committed entry, and whether it has reached a limit. No record may be outdated.
-    pub(super) fn page(&self, data: &PartitionData, query: &RangeQuery) -> (Page, bool) {
-        let was_read = |name: &Bytes| self.end.as_ref().is_none_or(|end| query.order(name, end).is_le());
-        let is_wanted = |name: &Bytes| query.range.contains(name) && was_read(name);
+    pub(super) fn page(&self, data: &mut PartitionData, query: &RangeQuery) -> (Page, bool) {
+        let range = self.end.as_ref().map_or_else(|| query.range.clone(), |end| query.range_through(end));
+        let recent = data.overlay.written_between(&RangeQuery { range, ..*query }, self.applied, data.committed);
         let mut all: Vec<_> =
-            data.overlay.written_between(query.kind, is_wanted, self.applied, data.committed).collect();
-        let order = |one: &(&Bytes, _, _), other: &(&Bytes, _, _)| query.order(one.0, other.0);
-        // One more than fits shows that the page is not the last one.
-        if all.len() > query.records_max {
-            all.select_nth_unstable_by(query.records_max, order);
-            all.truncate(query.records_max + 1);
-        }
-        all.extend(self.records.iter().map(|(name, record)| (name, record.seq, &record.value)));
-        all.sort_by(order);
+            recent.iter().chain(&self.records).map(|(name, record)| (name, record.seq, &record.value)).collect();
+        all.sort_by(|one, other| query.order(one.0, other.0));
 
         let (mut items, mut bytes) = (Vec::with_capacity(all.len().min(query.records_max)), 0);
         for (name, seq, value) in &all {

@@ -10,6 +10,7 @@
 //!
 //! P75 (lists): the page of a list never ends early. It waits for all its locked keys, and reads on past deleted ones.
 
+use super::gaps::Gaps;
 use super::pages::Stored;
 use super::transactions::LockTable;
 use crate::effect::{Answer, Effect, RequestHandle};
@@ -54,6 +55,7 @@ pub(super) struct Scans {
     reading: BTreeMap<RequestHandle, Scan>,
     /// Their first key can't be shown yet.
     locked: BTreeMap<RequestHandle, (Scan, Awaited)>,
+    gaps: Gaps,
 }
 
 /// What a page waits for.
@@ -76,12 +78,17 @@ impl Scans {
 
     /// Begins to read a page, or begins again.
     pub(super) fn begin(&mut self, local: &mut LocalReplica, handle: RequestHandle, scan: Scan) {
-        let query = scan.query.clone();
+        let mut query = scan.query.clone();
         if query.records_max == 0 {
             let resume = Some(query.range.begins_after());
             return local.outbox.reply(handle, Answer::Page(local.data.empty_page(resume)));
         }
-        self.reading.insert(handle, Scan { begun: None, ..scan });
+        let mut begun = None;
+        if let Some((applied, last)) = self.gaps.of(&query) {
+            query = query.continued(last);
+            begun = Some((Stored { applied, records: Vec::new(), end: Some(last.clone()) }, query.records_max));
+        }
+        self.reading.insert(handle, Scan { begun, ..scan });
         local.outbox.push(Effect::ScanState { handle, generation: local.data.generation, query });
     }
 
@@ -103,6 +110,7 @@ impl Scans {
         // `None`: the request has timed out, or it belongs to an earlier term.
         let Some(mut scan) = self.reading.remove(&handle) else { return Ok(None) };
         let (applied, begun) = (stored.applied, scan.begun.take());
+        self.gaps.on_state(applied);
         if applied < local.data.applied.seq || begun.as_ref().is_some_and(|(earlier, _)| earlier.applied != applied) {
             self.begin(local, handle, scan);
             return Ok(None);
@@ -112,8 +120,10 @@ impl Scans {
             stored.records.splice(..0, earlier.records);
             step = last_step;
         }
-        stored.drop_outdated(&local.data, query);
-        let (mut page, is_full) = stored.page(&local.data, query);
+        if let Some(last) = stored.drop_outdated(&local.data, query) {
+            self.gaps.note(applied, query, &last);
+        }
+        let (mut page, is_full) = stored.page(&mut local.data, query);
         if let Some(end) = &stored.end
             && !(is_full || scan.may_end_early() || stored.bytes() >= query.bytes_max)
         {
@@ -149,6 +159,7 @@ impl Scans {
 
     /// Continues the pages whose wait is over. Returns those that are ready for [`Scans::on_scanned`].
     pub(super) fn resume(&mut self, local: &mut LocalReplica, locks: &LockTable) -> Vec<(RequestHandle, Stored)> {
+        self.gaps.on_state(local.data.applied.seq);
         let mut ready = Vec::new();
         if self.locked.is_empty() {
             return ready;

@@ -14,7 +14,7 @@ use types::{
 };
 
 #[derive(Default)]
-pub(crate) struct Memory(BTreeMap<RecordKey, Record>);
+pub(crate) struct Memory(pub(super) BTreeMap<RecordKey, Record>);
 
 impl State for Memory {
     fn get(&self, _: Generation, key: &RecordKey) -> Result<Option<Record>, StateDamaged> {

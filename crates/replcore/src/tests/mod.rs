@@ -1,5 +1,6 @@
 //! Tests that look inside a replica, or play its peers.
 
+mod aging;
 mod cluster;
 mod hashes;
 mod hostile_messages;
