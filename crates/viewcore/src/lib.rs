@@ -60,6 +60,7 @@ pub mod protocol_level;
 pub mod rebalance_progress;
 mod refounding;
 mod registration;
+mod roster;
 pub mod security;
 mod security_order;
 pub mod sickness;

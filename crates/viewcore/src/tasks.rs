@@ -1,21 +1,16 @@
 //! P38 (tasks): tracks the programs without a disk (etcd fronts, archivers, restores), and the work that users expect of them.
 //!
-//! [`Programs`] holds the programs that currently report to this member. The [`Roster`] remembers the tasks, so that a task without any
-//! program is noticed, even after a restart of all viewleaders.
-//!
-//! The roster is not in the Raft log. Nothing is decided by it. Each member keeps a copy, and
-//! [merges](Roster::merge) those of the others: for each task, the latest change wins.
+//! [`Programs`] holds the programs that currently report to this member. The [`Roster`] remembers the tasks.
 
 use crate::notes::{FrontNotes, Moment, Notes};
+pub use crate::roster::Roster;
+use crate::roster::{Entry, Stage, TASKS_MAX};
 use crate::words::list;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::health::{Program, Severity, Task, Trouble, Usage};
 
 /// A program that has not reported for this long is gone.
 pub const SILENCE_MAX_MS: u64 = 8_000;
-/// How long the roster keeps a task that is done. A member that returns after a longer time may bring the task back.
-const DONE_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 /// A backup that was not current for this long is behind.
 pub const BACKUP_AGE_MAX_MS: u64 = 60_000;
 /// The roster's time of a backup is rounded down to a multiple of this, because each change of the roster is written to disk.
@@ -25,87 +20,7 @@ const DEAD_NAMED_MS: u64 = 3_600_000;
 /// The most fronts or namespaces that one line names.
 const NAMED_MAX: usize = 4;
 const LOST_FRONTS: &str = " has lost all its fronts";
-/// P62 (lasting knowledge): kind and name of the entry with the leader's notes. It counts as done, so it is never listed as a task.
-const NOTES: (&str, &str) = ("leader", "notes");
-const TASKS_MAX: usize = 16_384;
 const PROGRAMS_MAX: usize = 1_024;
-
-/// All tasks, by kind and name. It is stored and sent as JSON.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Roster(BTreeMap<String, BTreeMap<String, Entry>>);
-
-/// Of two entries for a task, the greater one is the newer.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-struct Entry {
-    changed_ms: u64,
-    stage: Stage,
-    note: String,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Stage {
-    Open,
-    /// Its last program was stopped on purpose.
-    Left,
-    Done,
-}
-
-impl Roster {
-    fn entries(&self) -> impl Iterator<Item = (&String, &String, &Entry)> {
-        self.0.iter().flat_map(|(kind, named)| named.iter().map(move |(name, entry)| (kind, name, entry)))
-    }
-
-    fn get(&self, kind: &str, name: &str) -> Option<&Entry> {
-        self.0.get(kind)?.get(name)
-    }
-
-    fn put(&mut self, kind: &str, name: &str, entry: Entry) -> bool {
-        let has_room = self.0.values().map(BTreeMap::len).sum::<usize>() < TASKS_MAX;
-        let is_newer = self.get(kind, name).map_or(has_room, |known| *known < entry);
-        if is_newer {
-            self.0.entry(kind.to_owned()).or_default().insert(name.to_owned(), entry);
-        }
-        is_newer
-    }
-
-    fn set(&mut self, task: &Task, stage: Stage, agreed_ms: u64) -> bool {
-        let known = self.get(&task.kind, &task.name);
-        if known.is_some_and(|known| (known.stage, &known.note) == (stage, &task.note)) {
-            return false;
-        }
-        let changed_ms = known.map_or(0, |known| known.changed_ms.saturating_add(1)).max(agreed_ms);
-        self.put(&task.kind, &task.name, Entry { changed_ms, stage, note: task.note.clone() })
-    }
-
-    /// Ends a task if it is known. Returns whether the roster has changed.
-    pub fn finish(&mut self, task: &Task, agreed_ms: u64) -> bool {
-        self.get(&task.kind, &task.name).is_some() && self.set(task, Stage::Done, agreed_ms)
-    }
-
-    /// The leader's [`Notes`] as text. It is empty if no leader has written notes yet.
-    pub fn notes(&self) -> &str {
-        self.get(NOTES.0, NOTES.1).map_or("", |entry| &entry.note)
-    }
-
-    /// Returns whether the roster has changed.
-    pub fn set_notes(&mut self, note: String, agreed_ms: u64) -> bool {
-        self.set(&Task { note, ..Task::new(NOTES.0, NOTES.1) }, Stage::Done, agreed_ms)
-    }
-
-    /// Merges another member's roster into this one. Returns whether the roster has changed.
-    pub fn merge(&mut self, other: &Roster, agreed_ms: u64) -> bool {
-        let before = self.clone();
-        for (kind, name, entry) in other.entries() {
-            self.put(kind, name, entry.clone());
-        }
-        let is_needed =
-            |entry: &Entry| entry.stage != Stage::Done || agreed_ms.saturating_sub(entry.changed_ms) < DONE_KEPT_MS;
-        self.0.values_mut().for_each(|named| named.retain(|_, entry| is_needed(entry)));
-        self.0.retain(|_, named| !named.is_empty());
-        *self != before
-    }
-}
 
 /// The programs that have reported lately, and when.
 #[derive(Clone, Debug, Default)]
@@ -156,12 +71,14 @@ impl Programs {
         }
         let staying = self.heard.values().filter(|(other, _)| program.is_leaving && !other.is_leaving);
         let shared: BTreeSet<_> = staying.flat_map(|(other, _)| &other.tasks).map(|it| (&it.kind, &it.name)).collect();
+        // A clock that was ahead must not make a new task look forgotten.
+        let changed_ms = agreed_ms.max(roster.horizon_ms());
         for task in &program.tasks {
             let is_shared = || shared.contains(&(&task.kind, &task.name));
             has_changed |= match task.is_done {
                 true => roster.finish(task, agreed_ms),
-                false if program.is_leaving && !is_shared() => roster.set(task, Stage::Left, agreed_ms),
-                false => roster.set(task, Stage::Open, agreed_ms),
+                false if program.is_leaving && !is_shared() => roster.set(task, Stage::Left, changed_ms),
+                false => roster.set(task, Stage::Open, changed_ms),
             };
         }
         program.tasks.retain(|task| !task.is_done);
@@ -298,7 +215,11 @@ impl Programs {
             };
             Task { note: entry.note.clone(), trouble, usage, age_ms, ..Task::new(kind, name) }
         };
-        open.map(task).chain(self.unserved(roster, now_ms)).collect()
+        let refused = reports.keys().filter(|(kind, name)| roster.is_full() && roster.get(kind, name).is_none());
+        open.map(task)
+            .chain(refused.map(|(kind, name)| not_remembered(kind, name)))
+            .chain(self.unserved(roster, now_ms))
+            .collect()
     }
 
     /// The namespaces that have neither credentials nor a port of their own, each once.
@@ -406,6 +327,13 @@ fn backup_trouble(name: &str, age_ms: Option<u64>, reports: Option<&Vec<Report<'
         (_, None) => "it is catching up".to_owned(),
     };
     Some(Severity::Warning.because(format!("the backup {name} {state}; {why}")))
+}
+
+fn not_remembered(kind: &str, name: &str) -> Task {
+    let what = format!(
+        "{kind} {name} would stop unnoticed, because the viewleaders remember only {TASKS_MAX} tasks; remove unused namespaces"
+    );
+    Task { trouble: Some(Severity::Warning.because(what)), ..Task::new(kind, name) }
 }
 
 fn without_front(name: &str, stage: Stage, has_listened: bool) -> Option<Trouble> {

@@ -75,6 +75,46 @@ fn the_latest_change_wins_whoever_has_heard_it() {
     assert_eq!(away.roster, Roster::default());
 }
 
+fn serving(names: impl IntoIterator<Item = String>) -> Program {
+    Program { tasks: names.into_iter().map(|name| Task::new(Task::NAMESPACE, name)).collect(), ..front(1, None) }
+}
+
+/// Guards against a roster that grows with each removed namespace, and against a task that returns once its end is forgotten.
+#[test]
+fn tasks_that_are_done_take_a_bounded_room() {
+    let (mut leader, mut near, mut away) = (Member::default(), Member::default(), Member::default());
+    leader.hear(serving(["stays".to_owned(), "goes".to_owned()]), 1_000);
+    away.roster.merge(&leader.roster, 1_000);
+    leader.roster.finish(&Task::new(Task::NAMESPACE, "goes"), 1_001);
+    let mut sizes = Vec::new();
+    for now_ms in 10_000..12_000 {
+        leader.hear(serving([now_ms.to_string()]), now_ms);
+        leader.roster.finish(&Task::new(Task::NAMESPACE, now_ms.to_string()), now_ms);
+        near.roster.merge(&leader.roster, now_ms);
+        sizes.push(serde_json::to_vec(&leader.roster).unwrap().len());
+    }
+    assert_eq!(sizes[500], sizes[1_999]);
+    // The clock goes back, and the others don't know the new task yet.
+    leader.hear(serving(["new".to_owned()]), 5_000);
+    assert!(!leader.roster.merge(&away.roster, 5_000) && !leader.roster.merge(&near.roster, 5_000));
+    for member in [&mut near, &mut away] {
+        member.roster.merge(&leader.roster, 5_000);
+        let tasks = member.programs.tasks(&member.roster, (5_000, 5_000), true);
+        assert_eq!(Vec::from_iter(tasks.iter().map(|task| &task.name)), ["new", "stays"]);
+        assert_eq!(member.roster, leader.roster);
+    }
+}
+
+/// Guards against a task that a full roster drops without a word.
+#[test]
+fn a_task_without_room_is_listed_with_a_warning() {
+    let mut member = Member::default();
+    member.hear(serving((0..16_385).map(|number| number.to_string())), 0);
+    let troubles = member.troubles(0);
+    assert_eq!(troubles.len(), 16_385);
+    assert_eq!(Vec::from_iter(troubles.into_iter().flatten()), [Severity::Warning]);
+}
+
 /// Guards against a backup that looks current because its process lives, and against one that a new leader forgets.
 #[test]
 fn a_backup_is_judged_by_its_age() {
