@@ -27,6 +27,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use types::limits::numbers_unused_at;
+use types::namespaces::USED_NAMES;
 use types::{ErrorCode, FencingToken};
 
 /// More tokens or versions than a cluster issues between two backups.
@@ -101,6 +102,7 @@ impl Restore<'_> {
             while let Some(line) = lines.try_next().await? {
                 match Name::of_key(&line.key) {
                     _ if line.lease().is_some() => counted.of_leases += 1,
+                    None if line.key == USED_NAMES => {}
                     None => counted.keys += 1,
                     Some((name, Part::Head)) => {
                         counted.namespaces.extend(line.value.and_then(|head| Summary::of_stored(&name, head)));
@@ -286,6 +288,10 @@ impl Restore<'_> {
                         has_head.insert(name.clone(), exists);
                     }
                     !has_head[&name]
+                }
+                None if line.key == USED_NAMES => {
+                    Namespaces::new(self.store.clone()).restore_used_names(&line.value.unwrap_or_default()).await?;
+                    continue;
                 }
                 None => {
                     restored.keys += 1;

@@ -17,7 +17,8 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 use types::access::Users;
 use types::health::Task;
-use types::{ClusterId, Condition, Epoch, ErrorCode, FencingToken, PartitionCount, PartitionId, Seq, Transaction};
+use types::{ClusterId, Condition, Epoch, ErrorCode, FencingToken, PartitionCount, PartitionId};
+use types::{ProtocolLevel, Seq, Transaction};
 use wire::restore_locks;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -53,6 +54,10 @@ impl Nodes for Connected {
 
     fn partitions(&self) -> PartitionCount {
         self.client.view().partition_count
+    }
+
+    fn level(&self) -> ProtocolLevel {
+        self.client.view().level
     }
 
     async fn get(&self, key: Bytes) -> Result<Option<Found>, Error> {

@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use types::access::Users;
 use types::health::Task;
-use types::{ClusterId, Condition, FencingToken, PartitionCount, PartitionId, Seq, Transaction};
+use types::{ClusterId, Condition, FencingToken, PartitionCount, PartitionId, ProtocolLevel, Seq, Transaction};
 
 pub use wire::{Backoff, restore_locks};
 
@@ -89,6 +89,7 @@ pub trait Nodes {
     fn cluster(&self) -> ClusterId;
 
     fn partitions(&self) -> PartitionCount;
+    fn level(&self) -> ProtocolLevel;
 
     async fn get(&self, key: Bytes) -> Result<Option<Found>, Error>;
 

@@ -17,6 +17,8 @@ pub const HEAD: &str = "}/head";
 /// The authority that signs the certificates of tenants, with its private key. P40 (tenants): only operators may read it, and no
 /// scan or watch of a prefix shows it.
 pub const AUTHORITY: &str = "_etcd/{}/authority";
+/// The names of the namespaces that were removed. Each operator may read and write it, even one who has only some namespaces.
+pub const USED_NAMES: &str = "_etcd/{}/used-names";
 
 /// Whether this is the key [`AUTHORITY`].
 pub fn is_secret(key: &[u8]) -> bool {

@@ -233,6 +233,9 @@ impl LoadedNamespace {
     /// [`LoadedNamespace::load`]. So a front never holds two whole ones.
     pub(super) async fn catch_up(&mut self) -> Result<Option<Arc<Snapshot>>, Error> {
         let caught_up = self.follow_log().await;
+        if matches!(caught_up, Err(Error::Missing(_))) {
+            tokio::spawn(self.shared.log.clone().delete_hint());
+        }
         if matches!(caught_up, Ok(None) | Err(Error::Missing(_))) && self.is_loaded() {
             self.stale = self.known.take();
             self.upkeep = Upkeep::default();

@@ -111,7 +111,7 @@ pub(crate) struct Head {
     /// The revision of the state at `end`. After a restore, the highest revision that the name is known to have had.
     pub(crate) revision: i64,
     pub(crate) used_bytes: u64,
-    /// The head outlives its namespace, to tell that the name has been used.
+    /// The head outlives its namespace until all other keys are deleted, and the name is among the used ones.
     pub(crate) is_removed: bool,
     /// P40 (tenants): the certificates that are not revoked. `None` if the namespace has never had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]

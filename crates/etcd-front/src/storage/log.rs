@@ -2,7 +2,7 @@
 
 use super::error::Error;
 use super::head::{Checkpoint, Head, Position};
-use super::name::{CONTENDED, HEAD, Name, TURNS};
+use super::name::{CONTENDED, HEAD, Name, Part, TURNS};
 use super::revisions;
 use super::turns::Turn;
 use crate::blocking::FreedElsewhere;
@@ -184,18 +184,32 @@ impl Log {
         Transaction { conditions: vec![(self.key(HEAD).into(), condition)], ..Transaction::default() }
     }
 
-    /// Stores a head without decoding it. Returns `false` if the present head is no longer `stored`.
-    pub(super) async fn put_head(&self, stored: Option<&Found>, value: Bytes) -> Result<bool, Error> {
-        let swap = Transaction { then: vec![put(self.key(HEAD), value)], ..self.if_head(stored) };
+    /// Stores a head without decoding it. Returns `false` if the present head is no longer `stored`, or the `other` condition fails.
+    pub(super) async fn put_head(
+        &self,
+        stored: Option<&Found>,
+        other: Option<(Bytes, Condition)>,
+        value: Bytes,
+    ) -> Result<bool, Error> {
+        let mut swap = Transaction { then: vec![put(self.key(HEAD), value)], ..self.if_head(stored) };
+        swap.conditions.extend(other);
         Ok(self.store.transact(swap).await?.succeeded)
     }
 
     /// Appends changes, and stores `head`, unless the head has changed since that was read.
-    pub(crate) async fn swap(&self, mut head: Head, changes: Bytes, precedence: Precedence) -> Result<Swap, Error> {
+    pub(crate) async fn swap(&self, head: Head, changes: Bytes, precedence: Precedence) -> Result<Swap, Error> {
+        let no_line = (precedence == Precedence::Ordinary).then(|| (self.key(TURNS).into(), Condition::Absent));
+        self.swap_if(no_line, head, changes).await
+    }
+
+    pub(super) async fn swap_if(
+        &self,
+        other: Option<(Bytes, Condition)>,
+        mut head: Head,
+        changes: Bytes,
+    ) -> Result<Swap, Error> {
         let mut swap = self.if_head(head.stored.as_ref());
-        if precedence == Precedence::Ordinary {
-            swap.conditions.push((self.key(TURNS).into(), Condition::Absent));
-        }
+        swap.conditions.extend(other);
         let mut slots = Vec::new();
         for piece in changes.chunks(VALUE_BYTES_MAX) {
             head.end = head.end.after(piece);
@@ -385,6 +399,25 @@ impl Log {
     pub(super) async fn erase(&self, stored: Option<&Found>) -> Result<usize, Error> {
         let head = self.key(HEAD);
         self.delete_all(self.if_head(stored), &self.key(""), |key| Some(*key != head)).await
+    }
+
+    /// Whether the store has a piece of a log or of a checkpoint under this name.
+    pub(super) async fn has_body(&self) -> Result<bool, Error> {
+        // The head, both hints, and one more.
+        let first = ScanOptions { prefix: self.key("").into(), keys_only: true, limit: Some(4), ..Default::default() };
+        let is_body = |key: &Bytes| matches!(Name::of_key(key), Some((_, Part::Body)));
+        Ok(self.store.scan(first).try_any(|item| std::future::ready(is_body(&item.key))).await?)
+    }
+
+    /// Deletes the head and the hints. Returns `false` if the head is no longer `stored`.
+    pub(super) async fn delete_head(&self, stored: Option<&Found>) -> Result<bool, Error> {
+        let then = [HEAD, CONTENDED, TURNS].map(|path| TransactionOperation::Delete { key: self.key(path).into() });
+        Ok(self.store.transact(Transaction { then: then.into(), ..self.if_head(stored) }).await?.succeeded)
+    }
+
+    /// Deletes the hint that a swap leaves when it loses against the removal of its namespace.
+    pub(crate) async fn delete_hint(self) {
+        let _best_effort = self.store.delete(self.key(CONTENDED).into(), Condition::None).await;
     }
 
     /// Deletes the keys with the prefix for which `chosen` returns `Some(true)`. Stops at the first `None`, or when the

@@ -2,7 +2,7 @@
 //!
 //! | Key below `_etcd/{NAME}/` | Content |
 //! | --- | --- |
-//! | `head` | where the log ends, which checkpoint counts, the settings and the credentials; it stays when the namespace is removed |
+//! | `head` | where the log ends, which checkpoint counts, the settings and the credentials |
 //! | `contended` | present if a front has lost against another one; it only makes them alternate |
 //! | `turns` | present while a writer needs the others to wait |
 //! | `ID/log/SLOT` | a piece of the log; written together with the head, and never changed |
@@ -19,6 +19,7 @@ mod name;
 mod namespaces;
 mod revisions;
 mod turns;
+mod used_names;
 
 pub use contents::{Contents, Recipient};
 pub use error::Error;

@@ -4,14 +4,16 @@ use super::error::Error;
 use super::head::{Credential, Head, Settings};
 use super::log::{Log, Precedence, Swap};
 use super::name::{Name, Part};
+use super::revisions::is_past;
+use super::used_names::UsedNames;
 use crate::machine::{Change, Kind};
 use bytes::Bytes;
 use client::{Found, ScanOptions};
 use futures::TryStreamExt;
 use std::collections::BTreeMap;
 use store::Store;
-use types::namespaces::ROOT;
-use types::{PartitionId, Seq};
+use types::namespaces::{ROOT, USED_NAMES};
+use types::{Condition, PartitionId, ProtocolLevel, Seq};
 
 /// The namespaces of a cluster.
 #[derive(Clone, Debug)]
@@ -28,6 +30,16 @@ pub struct Summary {
     pub used_bytes: u64,
     pub settings: Settings,
     pub credentials: Vec<Credential>,
+}
+
+/// What is known of a name that has no namespace.
+struct Vacancy {
+    /// The head that a removed namespace has left.
+    removed: Option<Found>,
+    /// No earlier namespace of the name had a later revision. `None` for a new name.
+    last_revision: Option<i64>,
+    /// Without a head, this condition notices a namespace that is created and removed meanwhile.
+    still_holds: Option<(Bytes, Condition)>,
 }
 
 impl Summary {
@@ -75,24 +87,26 @@ impl Namespaces {
         owner: Option<u64>,
     ) -> Result<Summary, Error> {
         let log = self.log(name);
-        let mut head = Head::new(log.new_id(), log.cluster(), settings);
-        head.continues = owner;
-        let mut changes = Vec::new();
-        if let Some(removed) = self.vacancy(name).await? {
-            log.erase(removed.stored.as_ref()).await?;
-            // P36 (etcd namespaces): clients may remember the revisions of the removed namespace.
-            head.revision = log.unused_revision_after(removed.revision);
-            head.stored = removed.stored;
-            Change::new(head.revision, Kind::Begin(head.revision)).append_to(&mut changes);
-        }
-        match log.swap(head, changes.into(), Precedence::First).await? {
-            Swap::Done { head, .. } => Ok(Summary::of(name, &head)),
-            Swap::Lost | Swap::CheckpointLost => Err(Error::Exists(name.clone())),
+        loop {
+            let Vacancy { removed, last_revision, still_holds } = self.vacancy(name).await?;
+            let mut head = Head::new(log.new_id(), log.cluster(), settings);
+            head.continues = owner;
+            let mut changes = Vec::new();
+            if let Some(last_revision) = last_revision {
+                log.erase(removed.as_ref()).await?;
+                // P36 (etcd namespaces): clients may remember the revisions of the removed namespace.
+                head.revision = log.unused_revision_after(last_revision);
+                Change::new(head.revision, Kind::Begin(head.revision)).append_to(&mut changes);
+            }
+            head.stored = removed;
+            if let Swap::Done { head, .. } = log.swap_if(still_holds, head, changes.into()).await? {
+                return Ok(Summary::of(name, &head));
+            }
         }
     }
 
     /// Fails unless the name is free. Returns the head that an earlier namespace has left.
-    async fn vacancy(&self, name: &Name) -> Result<Option<Head>, Error> {
+    async fn removed_head(&self, name: &Name) -> Result<Option<Head>, Error> {
         match self.log(name).any_head().await {
             Ok(head) if head.as_ref().is_none_or(|head| head.is_removed) => Ok(head),
             Err(Error::Store(error)) => Err(Error::Store(error)),
@@ -100,14 +114,23 @@ impl Namespaces {
         }
     }
 
+    /// Fails unless the name is free.
+    async fn vacancy(&self, name: &Name) -> Result<Vacancy, Error> {
+        if let Some(head) = self.removed_head(name).await? {
+            return Ok(Vacancy { removed: head.stored, last_revision: Some(head.revision), still_holds: None });
+        }
+        let (last_revision, unchanged) = UsedNames::look_up(&self.store, name).await?;
+        Ok(Vacancy { removed: None, last_revision, still_holds: unchanged.map(|it| (USED_NAMES.into(), it)) })
+    }
+
     /// A damaged namespace exists, too.
     ///
     /// # Errors
     /// [`Error::Store`].
     pub async fn exists(&self, name: &Name) -> Result<bool, Error> {
-        match self.vacancy(name).await {
+        match self.removed_head(name).await {
             Err(Error::Exists(_)) => Ok(true),
-            vacancy => vacancy.map(|_| false),
+            removed => removed.map(|_| false),
         }
     }
 
@@ -162,14 +185,37 @@ impl Namespaces {
             };
             if head.is_removed {
                 let erased_keys = log.erase(Some(&stored)).await?;
-                return if erased_keys > 0 { Ok(()) } else { Err(Error::Missing(name.clone())) };
+                let has_deleted = self.forget(name, &head).await? || erased_keys > 0;
+                return if has_deleted { Ok(()) } else { Err(Error::Missing(name.clone())) };
             }
             head.is_removed = true;
             head.stored = Some(stored);
             if let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? {
-                return log.erase(head.stored.as_ref()).await.map(drop);
+                log.erase(head.stored.as_ref()).await?;
+                return self.forget(name, &head).await.map(drop);
             }
         }
+    }
+
+    /// P36 (etcd namespaces): replaces the head of a removed namespace by its bits among the [`UsedNames`]. Returns whether it did.
+    pub(crate) async fn forget(&self, name: &Name, removed: &Head) -> Result<bool, Error> {
+        let log = self.log(name);
+        // Release 0.7 knows only heads. A revision that is ahead of the clock would push all used names ahead.
+        let may_go = self.store.level() >= ProtocolLevel::V0_8 && is_past(removed.revision, self.store.wall_clock_ms());
+        // Other keys belong to a restore that is running, or to a removal that has to be repeated.
+        if !may_go || log.has_body().await? {
+            return Ok(false);
+        }
+        UsedNames::one(name, removed.revision).store(&self.store).await?;
+        log.delete_head(removed.stored.as_ref()).await
+    }
+
+    /// Adds the used names of a backup, which has them in the key [`USED_NAMES`].
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn restore_used_names(&self, stored: &[u8]) -> Result<(), Error> {
+        UsedNames::decode(stored).store(&self.store).await
     }
 
     /// Brings back a namespace from a backup. Its other keys must have been written before. The first front that serves it skips
@@ -178,21 +224,21 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Exists`], [`Error::Store`].
     pub async fn restore(&self, name: &Name, head: Bytes) -> Result<(), Error> {
-        let removed = self.vacancy(name).await?;
-        let head = match decode(name, head.clone()) {
-            Ok(mut head) => {
-                if let Some(removed) = &removed {
-                    head.revision = head.revision.max(removed.revision);
+        loop {
+            let Vacancy { removed, last_revision, still_holds } = self.vacancy(name).await?;
+            let head = match decode(name, head.clone()) {
+                Ok(mut head) => {
+                    head.revision = head.revision.max(last_revision.unwrap_or(0));
+                    // P36 (etcd namespaces): this tells fronts of the restore, even within one cluster.
+                    head.cluster.clear();
+                    head.encode()
                 }
-                // P36 (etcd namespaces): this tells fronts of the restore, even within one cluster.
-                head.cluster.clear();
-                head.encode()
+                Err(_) => head.clone(),
+            };
+            if self.log(name).put_head(removed.as_ref(), still_holds, head).await? {
+                return Ok(());
             }
-            Err(_) => head,
-        };
-        let stored = removed.and_then(|removed| removed.stored);
-        let is_stored = self.log(name).put_head(stored.as_ref(), head).await?;
-        if is_stored { Ok(()) } else { Err(Error::Exists(name.clone())) }
+        }
     }
 
     /// Whether the namespace with this name is the one that a backup's head belongs to.
@@ -213,7 +259,7 @@ impl Namespaces {
         let log = self.log(name);
         let decoded = decode(name, head.clone())?;
         if !decoded.is_removed && log.load(&decoded, |_| 0).await?.is_err() {
-            let removed = self.vacancy(name).await?;
+            let removed = self.removed_head(name).await?;
             let stored = removed.and_then(|removed| removed.stored);
             log.erase(stored.as_ref()).await?;
             return Err(Error::Incomplete(name.clone()));
@@ -227,8 +273,12 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Store`].
     pub async fn skip_revisions(&self, partitions: &[PartitionId]) -> Result<(), Error> {
+        let has_lost = |key: &str| partitions.contains(&self.store.partitions().partition_of(key.as_bytes()));
+        if has_lost(USED_NAMES) && self.store.level() >= ProtocolLevel::V0_8 {
+            UsedNames::all().store(&self.store).await?;
+        }
         for Summary { name, .. } in self.list().await?.into_iter().flatten() {
-            if partitions.contains(&self.store.partitions().partition_of(name.prefix().as_bytes())) {
+            if has_lost(&name.prefix()) {
                 self.change(&name, |head| head.cluster.clear()).await?;
             }
         }
@@ -244,6 +294,7 @@ impl Namespaces {
         while let Some(item) = keys.try_next().await? {
             match Name::of_key(&item.key) {
                 Some((_, Part::Hint)) => {}
+                None if item.key == USED_NAMES => {}
                 Some((name, Part::Head)) if !self.exists(&name).await? => {}
                 _ => return Ok(Some(item.key)),
             }

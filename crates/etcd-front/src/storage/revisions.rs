@@ -16,10 +16,19 @@ const PER_MILLISECOND: i64 = 65;
 /// More revisions than a namespace makes between two backups.
 const JUMP_MIN: i64 = 1 << 32;
 
+/// Whether the wall clock alone leads past this revision.
+pub(crate) fn is_past(revision: i64, now_ms: u64) -> bool {
+    revision < age_ms(now_ms) * PER_MILLISECOND
+}
+
+fn age_ms(now_ms: u64) -> i64 {
+    let age_ms_max = (CLOCK_NUMBER_MAX / PER_MILLISECOND).cast_unsigned();
+    now_ms.saturating_sub(FIRST_MS).min(age_ms_max).cast_signed()
+}
+
 /// A revision that no client has seen, if the last known one is `revision`.
 pub(crate) fn unused_at(revision: i64, now_ms: u64) -> i64 {
-    let age_ms_max = (CLOCK_NUMBER_MAX / PER_MILLISECOND).cast_unsigned();
-    let age_ms = now_ms.saturating_sub(FIRST_MS).min(age_ms_max).cast_signed();
+    let age_ms = age_ms(now_ms);
     match age_ms * PER_MILLISECOND {
         by_wall_clock if by_wall_clock > revision => by_wall_clock,
         // Version 0.3 has jumped this far, and may have done so again since the backup.

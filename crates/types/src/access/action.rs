@@ -88,6 +88,9 @@ pub fn may(user: &User, action: &Action<'_>) -> Result<(), Denied> {
             Err(not_allowed(user, Permission::Operate, b""))
         }
         true => Ok(()),
+        false if names == namespaces::USED_NAMES.as_bytes() && user.permissions.allow(Permission::Operate, b"") => {
+            Ok(())
+        }
         false => Err(not_allowed(user, permission, names)),
     };
     // A tenant has `write` for its namespace, but may use it only through a front.

@@ -40,6 +40,8 @@ const READS_AT_ONCE: usize = 8;
 pub(crate) struct Hosted {
     entries: Mutex<BTreeMap<Name, Entry>>,
     unserved: Unserved,
+    /// The heads that removed namespaces still had when the watch began: from release 0.7, from a backup, or of an interrupted removal.
+    leftovers: Mutex<BTreeMap<Name, Head>>,
     namespaces: Namespaces,
     common: Common,
     uptimes: Uptimes,
@@ -103,6 +105,7 @@ impl Hosted {
         Hosted {
             entries: Mutex::default(),
             unserved: Unserved::default(),
+            leftovers: Mutex::default(),
             namespaces,
             common,
             uptimes: Uptimes::new(),
@@ -187,7 +190,8 @@ impl Hosted {
     async fn follow_watch(&self, begin: impl Fn() -> Items<WatchEvent>) -> String {
         loop {
             let round = async {
-                let (ended, ()) = futures::join!(self.observe_watch(begin()), self.read_silent_heads());
+                let (ended, (), ()) =
+                    futures::join!(self.observe_watch(begin()), self.read_silent_heads(), self.delete_leftovers());
                 ended
             };
             let Ok(ended) = timeout(WATCH_RESTART_EVERY, round).await else { continue };
@@ -211,22 +215,41 @@ impl Hosted {
         stream::iter(silent).for_each_concurrent(READS_AT_ONCE, ask).await;
     }
 
+    /// Stops at the first failure. The next watch reports the heads that are left.
+    async fn delete_leftovers(&self) {
+        let leftovers = std::mem::take(&mut *self.leftovers.lock());
+        for (name, head) in leftovers {
+            if let Err(error) = self.namespaces.forget(&name, &head).await {
+                return tracing::debug!(%error, namespace = %name, "the head of a removed namespace stays for now");
+            }
+        }
+    }
+
     async fn observe_watch(&self, mut watch: Items<WatchEvent>) -> Result<(), Error> {
         while let Some(event) = watch.try_next().await? {
+            let is_old = matches!(event, WatchEvent::Present { .. });
             let (key, value, version) = match event {
                 WatchEvent::Present { key, value, version, .. } => (key, Some(value), version),
                 WatchEvent::Changed { key, value, version, .. } => (key, value, version),
                 WatchEvent::Watching | WatchEvent::Restarted { .. } => continue,
             };
             let Some((name, Part::Head)) = Name::of_key(&key) else { continue };
+            let is_deleted = value.is_none();
             let stored = Found { value: value.unwrap_or_default(), version };
             if let Some(service) = self.entries.lock().get(&name).and_then(|entry| entry.service.as_ref()) {
                 service.namespace.note_head(&stored);
             }
-            if self.unload_after.is_some() {
-                let value = Bytes::copy_from_slice(&stored.value);
-                self.observe(&name, Head::decode(&name, Found { value, version }));
+            if self.unload_after.is_none() {
+                continue;
             }
+            let head = match is_deleted {
+                true => Err(Error::Missing(name.clone())),
+                false => Head::decode(&name, Found { value: Bytes::copy_from_slice(&stored.value), version }),
+            };
+            if let Some(head) = head.as_ref().ok().filter(|head| is_old && head.is_removed) {
+                self.leftovers.lock().insert(name.clone(), head.clone());
+            }
+            self.observe(&name, head);
         }
         Ok(())
     }

@@ -229,6 +229,10 @@ impl Nodes for Connection {
         self.cluster.lock().count
     }
 
+    fn level(&self) -> types::ProtocolLevel {
+        types::ProtocolLevel::NEWEST
+    }
+
     async fn get(&self, key: Bytes) -> Result<Option<Found>, Error> {
         self.read(|cluster| cluster.get(&key).map(found)).await
     }

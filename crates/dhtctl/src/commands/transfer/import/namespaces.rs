@@ -52,6 +52,12 @@ impl NamespaceImport {
             let why = "with the tenants' authority, because this cluster has another; issue new credentials";
             return Ok(if is_taken { Verdict::Done } else { Verdict::LeaveOut(Omission::Harmless(why.to_owned())) });
         }
+        if line.key == types::namespaces::USED_NAMES {
+            if let Some(stored) = line.value.as_ref().filter(|_| writer.is_some()) {
+                self.namespaces.restore_used_names(stored).await.map_err(namespace_failure)?;
+            }
+            return Ok(Verdict::Done);
+        }
         let Some((name, part)) = Name::of_key(&line.key) else {
             return Ok(Verdict::LeaveOut(Omission::Loss("under _etcd/{ that belong to no namespace".to_owned())));
         };

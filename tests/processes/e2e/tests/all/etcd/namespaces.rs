@@ -50,16 +50,20 @@ async fn a_full_namespace_refuses_only_its_own_puts() -> Result<()> {
 /// Guards against keys that outlive their namespace, in the store or in a front, and against using its revisions again.
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_removed_namespace_leaves_only_its_head() -> Result<()> {
+async fn removed_namespaces_leave_one_key_in_all() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, [front, _]) = (playground.leaders()?, fronts(&playground)?);
     let mut watch = front.watch(watch_all_from(1)).await?;
     watch.revisions_until(front.put("a", "").await?).await?;
     run_refused(&leaders, "namespace remove default", exit_code::USAGE, &["--yes"])?;
     run(&leaders, "namespace remove default --yes", 0)?;
-    let left = String::from_utf8(run(&leaders, "scan --prefix _etcd/ --keys-only", 0)?.stdout)?;
-    ensure!(left == "_etcd/{default}/head\n", "{left}");
     ensure_refused(&front.get("a").await, "there is no namespace default")?;
+    let created: serde_json::Value =
+        serde_json::from_slice(&run(&leaders, "namespace create new --output json", 0)?.stdout)?;
+    ensure!(created["revision"] == 1, "{created}");
+    run(&leaders, "namespace remove new --yes", 0)?;
+    let left = String::from_utf8(run(&leaders, "scan --prefix _etcd/ --keys-only", 0)?.stdout)?;
+    ensure!(left == "_etcd/{}/used-names\n", "{left}");
     ensure!(watch.next().await.is_err_and(|error| error.to_string().contains("no namespace")));
     run(&leaders, "namespace create default", 0)?;
     eventually("the new one is served", async || front.get("a").await.is_ok_and(|found| found.is_none())).await?;
