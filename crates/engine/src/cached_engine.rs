@@ -191,6 +191,10 @@ impl<E: Engine> Engine for CachedEngine<E> {
         self.inner.reclaim(disk)
     }
 
+    fn is_being_replaced(&self) -> bool {
+        self.inner.is_being_replaced()
+    }
+
     fn setback(&self) -> Option<String> {
         self.inner.setback()
     }

@@ -1,18 +1,18 @@
 //! Gives the disk space of deleted records back, while the store is in use.
 //!
 //! Neither engine shrinks its file. So the records are copied into a new store, page by page, and all changes go to both stores
-//! meanwhile. Then the copy takes the place of the original. Calls wait for about one page, and while the copy is opened again
-//! under its final name.
+//! meanwhile. Then the copy takes the place of the original. The copy has to be opened again under its final name, which takes
+//! longer the larger it is. Meanwhile the original answers reads, and writes wait.
 //!
 //! [`replacement`] explains why a failure or a crash at any step leaves one whole store.
 
-use crate::replacement::{self, Opened};
+use crate::replacement::{self, Opened, Original};
 use crate::selection::Selection;
 use crate::store_failure::UnreportedDamage;
 use crate::{ApplyBatch, Disk, Engine, EngineError, EngineOptions, Keyspace, Statistics, VerifyStep};
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use std::time::{Duration, Instant};
 use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 
@@ -31,6 +31,8 @@ pub(crate) struct Compactable<E> {
     upkeep: Mutex<()>,
     /// Writers share this lock. A compaction has it alone during each of its turns.
     copy: RwLock<Option<StoreCopy<E>>>,
+    /// Calls that need the store's files in their place share this lock. A compaction has it alone while it exchanges them.
+    files: RwLock<()>,
     /// `None` if the store could not be opened again.
     store: RwLock<Option<E>>,
     directory: PathBuf,
@@ -72,13 +74,14 @@ impl<'a, E> Turn<'a, E> {
     }
 }
 
-impl<E: Engine> Compactable<E> {
+impl<E: Engine + Original> Compactable<E> {
     pub(crate) fn open(directory: &Path, options: EngineOptions, open: Open<E>) -> Result<Compactable<E>, EngineError> {
         let Opened { store, setback } = replacement::open(directory, || open(directory, &options))?;
         replacement::clean_up(directory);
         Ok(Compactable {
             upkeep: Mutex::default(),
             copy: RwLock::default(),
+            files: RwLock::default(),
             store: RwLock::new(Some(store)),
             setback: setback.map(|error| error.to_string()),
             directory: directory.to_owned(),
@@ -178,15 +181,33 @@ impl<E: Engine> Compactable<E> {
         Ok(Some(last))
     }
 
-    /// Puts the closed copy in the place of the store. Whichever of the two is there afterwards is open.
-    fn exchange(&self) -> Result<(), EngineError> {
-        let mut slot = exclusive(&self.store);
-        *slot = None;
+    /// Puts the copy in the place of the store. Whichever of the two is there afterwards is open. Returns the original if it is
+    /// still open, because closing it takes long.
+    fn exchange(&self, mut pause: Pause<'_, E>) -> Result<Option<E>, EngineError> {
+        let _files = exclusive(&self.files);
+        *pause.copy = None;
+        let open = || (self.open)(&self.directory, &self.options);
         let completed = replacement::complete_copy(&self.directory);
-        let Opened { store, setback } =
-            replacement::open(&self.directory, || (self.open)(&self.directory, &self.options))?;
+        let (reads_paused_at, mut slot) = (Instant::now(), exclusive(&self.store));
+        if completed.is_ok()
+            && let Some(original) = slot.as_mut()
+            && replacement::move_while_open(&self.directory, original).is_ok()
+        {
+            drop(slot);
+            let reads_paused_ms = reads_paused_at.elapsed().as_millis();
+            let opened = replacement::open_arrived(&self.directory, open);
+            slot = exclusive(&self.store);
+            if let Ok(copy) = opened {
+                let engine_paused_ms = pause.began.elapsed().as_millis();
+                tracing::info!(paused_ms = reads_paused_ms, engine_paused_ms, "the copy has replaced the store");
+                return Ok(slot.replace(copy));
+            }
+        }
+        // Something has failed. The rest is as after a crash.
+        *slot = None;
+        let Opened { store, setback } = replacement::open(&self.directory, open)?;
         *slot = Some(store);
-        setback.map_or(completed, Err)
+        setback.map_or(completed, Err).map(|()| None)
     }
 }
 
@@ -207,7 +228,7 @@ fn exclusive<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
     lock.write().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<E: Engine> Engine for Compactable<E> {
+impl<E: Engine + Original> Engine for Compactable<E> {
     fn compact(&self, go_on: &dyn Fn() -> Result<(), String>) -> Result<(), String> {
         let _alone = self.upkeep.lock();
         if let Some(entry) = replacement::file_elsewhere(&self.directory) {
@@ -216,17 +237,17 @@ impl<E: Engine> Engine for Compactable<E> {
                 entry.display()
             ));
         }
-        let outcome = self.copy_all(go_on).and_then(|mut pause| {
-            *pause.copy = None;
-            self.exchange().map_err(|error| error.to_string())?;
-            tracing::info!(paused_ms = pause.began.elapsed().as_millis(), "the copy has replaced the store");
-            Ok(())
-        });
+        let outcome =
+            self.copy_all(go_on).and_then(|pause| self.exchange(pause).map(drop).map_err(|error| error.to_string()));
         *exclusive(&self.copy) = None;
         if shared(&self.store).is_some() {
             replacement::clean_up(&self.directory);
         }
         outcome
+    }
+
+    fn is_being_replaced(&self) -> bool {
+        matches!(self.files.try_read(), Err(TryLockError::WouldBlock))
     }
 
     fn reclaim(&self, disk: Disk) -> Result<bool, EngineError> {
@@ -299,14 +320,73 @@ impl<E: Engine> Engine for Compactable<E> {
     }
 
     fn checkpoint(&self) -> Result<(), EngineError> {
+        let _files = shared(&self.files);
         self.with(E::checkpoint)
     }
 
     fn verify_step(&self, position: &[u8]) -> Result<VerifyStep, EngineError> {
+        let _files = shared(&self.files);
         self.with(|store| store.verify_step(position))
     }
 
     fn statistics(&self) -> Statistics {
         shared(&self.store).as_ref().map(E::statistics).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{SledEngine, VersionedChange};
+    use std::sync::mpsc;
+    use types::{Generation, PartitionId, Term};
+
+    const KEYSPACE: Keyspace = Keyspace { partition: PartitionId(0), generation: Generation(1) };
+    const LONG_VALUE: [u8; 5000] = [7; 5000];
+
+    fn put(store: &impl Engine) {
+        let value = Some(Bytes::from_static(&LONG_VALUE));
+        let changes = vec![VersionedChange { key: RecordKey::user("k".into()), value, seq: Seq(1) }];
+        store
+            .apply(&[ApplyBatch { keyspace: KEYSPACE, through: EntryId { term: Term(1), seq: Seq(1) }, changes }])
+            .unwrap();
+        store.checkpoint().unwrap();
+    }
+
+    fn has_value(store: &impl Engine) -> bool {
+        store.get(KEYSPACE, &RecordKey::user("k".into())).unwrap().is_some_and(|found| found.value[..] == LONG_VALUE)
+    }
+
+    /// P54 (housekeeping). Guards against reads that wait for a time that grows with the store.
+    #[test]
+    fn the_original_answers_reads_while_its_copy_opens() {
+        static STORE: Mutex<Option<std::sync::Arc<Compactable<SledEngine>>>> = Mutex::new(None);
+        let open = |directory: &Path, options: &EngineOptions| {
+            if let Some(store) = STORE.lock().unwrap().take_if(|_| directory.join("arriving").exists()) {
+                let (sender, answer) = mpsc::channel();
+                std::thread::spawn(move || sender.send(store.is_being_replaced() && has_value(&*store)));
+                assert_eq!(answer.recv_timeout(Duration::from_secs(60)), Ok(true));
+            }
+            SledEngine::open(directory, options)
+        };
+        let directory = tempfile::tempdir().unwrap();
+        let store = std::sync::Arc::new(Compactable::open(directory.path(), EngineOptions::default(), open).unwrap());
+        put(&*store);
+        *STORE.lock().unwrap() = Some(store.clone());
+        store.compact(&|| Ok(())).unwrap();
+        assert!(STORE.lock().unwrap().is_none() && has_value(&*store) && !store.is_being_replaced());
+    }
+
+    /// Guards against an original that looks for its long values among the files of its copy.
+    #[test]
+    fn an_original_finds_its_long_values_after_they_have_moved() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || SledEngine::open(directory.path(), &EngineOptions::default()).unwrap();
+        put(&open());
+        let mut original = open();
+        drop(SledEngine::open(&replacement::begin_copy(directory.path()).unwrap(), &EngineOptions::default()).unwrap());
+        replacement::complete_copy(directory.path()).unwrap();
+        replacement::move_while_open(directory.path(), &mut original).unwrap();
+        assert!(!has_value(&open()) && has_value(&original));
     }
 }

@@ -249,6 +249,11 @@ pub trait Engine: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Whether a [compaction](Engine::compact) is in its last step. Writes and checkpoints wait for it, the longer the larger the store.
+    fn is_being_replaced(&self) -> bool {
+        false
+    }
+
     /// Why [`open`] has kept this store, although a copy was complete.
     fn setback(&self) -> Option<String> {
         None

@@ -39,6 +39,12 @@ pub(crate) struct Opened<E> {
     pub(crate) setback: Option<EngineError>,
 }
 
+/// A store that goes on answering reads while its files move.
+pub(crate) trait Original {
+    /// Unlocks the store's directory. Its files will be in `place` at the next read. Nothing but reads may follow.
+    fn step_aside(&mut self, place: &Path);
+}
+
 /// Returns the place for a new copy.
 pub(crate) fn begin_copy(directory: &Path) -> Result<PathBuf, EngineError> {
     tidy(directory)?;
@@ -95,10 +101,7 @@ pub(crate) fn open<E>(
     take_in_older_copy(directory)?;
     let replace = || {
         exchange_entries(directory)?;
-        let store = open_store()?;
-        remove(&directory.join(ARRIVING))?;
-        sync_file(directory)?;
-        Ok(store)
+        open_arrived(directory, &open_store)
     };
     if !directory.join(COMPLETE).exists() && !directory.join(ARRIVING).exists() {
         return Ok(Opened { store: open_store()?, setback: None });
@@ -111,6 +114,23 @@ pub(crate) fn open<E>(
         }
         Err(error) => Err(error),
     }
+}
+
+/// The first half of [`open`], for a complete copy. After an error, close the original before anything reads it, and call [`open`].
+pub(crate) fn move_while_open(directory: &Path, original: &mut impl Original) -> Result<(), EngineError> {
+    original.step_aside(&directory.join(PREVIOUS));
+    exchange_entries(directory)
+}
+
+/// The second half of [`open`].
+pub(crate) fn open_arrived<E>(
+    directory: &Path,
+    open_store: impl Fn() -> Result<E, EngineError>,
+) -> Result<E, EngineError> {
+    let store = open_store()?;
+    remove(&directory.join(ARRIVING))?;
+    sync_file(directory)?;
+    Ok(store)
 }
 
 /// Continues wherever an earlier call has ended.

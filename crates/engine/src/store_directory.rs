@@ -28,14 +28,14 @@ pub(crate) struct StoreFormat {
     pub(crate) files: &'static [&'static str],
 }
 
-/// A store's directory. It stays locked as long as this value lives.
+/// A store's directory. It stays locked as long as this value lives, unless the store steps aside.
 #[derive(Debug)]
 pub(crate) struct StoreDirectory {
     path: PathBuf,
     format: &'static StoreFormat,
     /// Which of the format's names the store has.
     version: AtomicUsize,
-    _lock: Lock,
+    lock: Option<Lock>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,7 +49,13 @@ pub(crate) enum Contents {
 impl StoreDirectory {
     /// Locks `path`. Creates it if it doesn't exist.
     pub(crate) fn lock(path: &Path, format: &'static StoreFormat) -> Result<StoreDirectory, EngineError> {
-        Ok(StoreDirectory { path: path.to_owned(), format, version: AtomicUsize::new(0), _lock: lock(path)? })
+        Ok(StoreDirectory { path: path.to_owned(), format, version: AtomicUsize::new(0), lock: Some(lock(path)?) })
+    }
+
+    /// See [`Original::step_aside`](crate::replacement::Original::step_aside).
+    pub(crate) fn step_aside(&mut self, place: &Path) {
+        drop(self.lock.take());
+        place.clone_into(&mut self.path);
     }
 
     pub(crate) fn path(&self) -> &Path {

@@ -27,6 +27,7 @@ mod write;
 pub use store::RedbEngine;
 
 use crate::keyspace_header::{self, KeyspaceHeader};
+use crate::replacement::Original;
 use crate::selection::Selection;
 use crate::store_directory::{Contents, StoreDirectory, StoreFormat};
 use crate::store_failure::{StoreFailure, write_panicked};
@@ -56,6 +57,12 @@ const FILE_BYTES_PER_CHECKSUM_BYTE: u64 = 1024;
 impl fmt::Debug for RedbEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RedbEngine").field("directory", &self.directory.path()).finish_non_exhaustive()
+    }
+}
+
+impl Original for RedbEngine {
+    fn step_aside(&mut self, place: &Path) {
+        self.directory.step_aside(place);
     }
 }
 

@@ -31,6 +31,11 @@ impl Directory {
         StoreDirectory::lock(path, &FORMAT).map(Directory)
     }
 
+    /// See [`StoreDirectory::step_aside`].
+    pub(super) fn step_aside(&mut self, place: &Path) {
+        self.0.step_aside(place);
+    }
+
     pub(super) fn path(&self) -> &Path {
         self.0.path()
     }

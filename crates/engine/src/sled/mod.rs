@@ -61,6 +61,7 @@ mod watchdog;
 mod write;
 
 use crate::keyspace_header::KeyspaceHeader;
+use crate::replacement::Original;
 use crate::selection::Selection;
 use crate::store_directory::Contents;
 use crate::store_failure::{StoreFailure, write_panicked};
@@ -112,6 +113,14 @@ impl fmt::Debug for SledEngine {
     /// Only the path. Sled's own output would contain every record.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SledEngine").field("directory", &self.directory()).finish_non_exhaustive()
+    }
+}
+
+impl Original for SledEngine {
+    /// Sled keeps its one file open. Only long values are found by name.
+    fn step_aside(&mut self, place: &Path) {
+        self.directory.step_aside(place);
+        self.values.moved_to(self.directory.values());
     }
 }
 

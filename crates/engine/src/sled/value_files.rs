@@ -158,6 +158,11 @@ impl ValueFiles {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The files are in another folder from now on.
+    pub(super) fn moved_to(&mut self, folder: PathBuf) {
+        self.folder = folder;
+    }
+
     pub(super) fn path(&self, number: u32) -> PathBuf {
         path_in(&self.folder, number)
     }

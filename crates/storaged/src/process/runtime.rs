@@ -234,7 +234,7 @@ impl NodeRuntime {
         helpers.spawn(counter.run());
         helpers.spawn(scrub_worker.run());
         helpers.spawn(compactor.run(to_compact));
-        helpers.spawn(progress.watch());
+        helpers.spawn(progress.watch(Arc::downgrade(&engine)));
         helpers.spawn(disk_monitor.run(health.clone()));
         helpers.spawn(own_troubles::watch(health, config.environment.agreed_clock(), routes, memory));
         admission.open(Arc::new(node));

@@ -7,8 +7,9 @@
 //! made by a task of this process. So the time in which the process is paused or gets no CPU time does not count.
 
 use daemon::health::{Health, Source};
+use engine::Engine;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use types::health::Severity;
@@ -20,6 +21,8 @@ const SMALL_CALL_MAX: Duration = Duration::from_secs(4);
 const BYTES_PER_SECOND_MIN: usize = 1 << 20;
 /// A checkpoint waits until the disk has everything written since the last one. Readers don't wait for it.
 const CHECKPOINT_MAX: Duration = Duration::from_secs(60);
+/// At the end of a compaction, writes wait until the copy is open. Readers don't.
+const REPLACEMENT_MAX: Duration = Duration::from_secs(120);
 
 /// The call that is under way, if there is one. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -63,18 +66,21 @@ impl StoreProgress {
     }
 
     /// Checks the current call periodically, until the node ends.
-    pub(crate) async fn watch(self) {
+    pub(crate) async fn watch(self, engine: Weak<dyn Engine>) {
         let mut checks = tokio::time::interval(CHECK_EVERY);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             checks.tick().await;
-            self.check();
+            self.check(engine.upgrade().is_some_and(|engine| engine.is_being_replaced()));
         }
     }
 
-    fn check(&self) {
+    fn check(&self, is_being_replaced: bool) {
         let mut call = self.call.lock();
         let Some(call) = call.as_mut() else { return };
+        if is_being_replaced {
+            call.may_take = call.may_take.max(REPLACEMENT_MAX);
+        }
         call.seen_for += CHECK_EVERY;
         if call.seen_for > call.may_take {
             self.health.set(Source::StateStore, Some(Severity::Disabling.because("its state store hangs")));
@@ -92,7 +98,7 @@ mod tests {
         progress.write(bytes, || {
             let mut checks = 0;
             while !progress.health.has(Source::StateStore) {
-                progress.check();
+                progress.check(false);
                 checks += 1;
             }
             CHECK_EVERY * checks
@@ -110,9 +116,9 @@ mod tests {
     #[test]
     fn a_store_that_answers_again_is_not_stalled() {
         let progress = StoreProgress::default();
-        progress.write(0, || (0..100).for_each(|_| progress.check()));
+        progress.write(0, || (0..100).for_each(|_| progress.check(false)));
         assert!(!progress.health.has(Source::StateStore));
-        (0..100).for_each(|_| progress.check());
+        (0..100).for_each(|_| progress.check(false));
         assert!(!progress.health.has(Source::StateStore), "an idle store does not stall");
     }
 }
