@@ -10,7 +10,7 @@ use daemon::gate::Principal;
 use futures::future::BoxFuture;
 use replcore::Answer;
 use std::sync::Arc;
-use types::{Condition, ErrorCode, Mutation, MutationKind, RangePart, View};
+use types::{ErrorCode, OnFailure, OperationResult, RangePart, Transaction, View};
 use wire::ranges::RangeRead;
 
 impl Dispatcher {
@@ -30,15 +30,18 @@ impl Dispatcher {
         Ok(RangeReader::new(source).hiding_namespaces())
     }
 
-    /// One of the deletes of [`RangeReader::delete_prefix`]. Returns whether the key existed.
+    /// One of the transactions of [`RangeReader::delete_prefix`].
     ///
     /// # Errors
     /// If the call fails.
-    pub async fn delete_key(&self, principal: &Principal, key: Bytes, patience: Patience) -> Result<bool, Error> {
-        let delete = Mutation { key, kind: MutationKind::Delete, condition: Condition::None, fence: None };
-        match self.call(principal, Operation::Mutate(delete), patience).await.result? {
-            Answer::Written { .. } => Ok(true),
-            Answer::NotFound => Ok(false),
+    pub async fn delete_keys(
+        &self,
+        principal: &Principal,
+        deletes: Transaction,
+        patience: Patience,
+    ) -> Result<Vec<OperationResult>, Error> {
+        match self.call(principal, Operation::Transact(deletes, OnFailure::Cancel), patience).await.result? {
+            Answer::Transacted { outcome, .. } => Ok(outcome.results),
             _ => Err(another_kind()),
         }
     }

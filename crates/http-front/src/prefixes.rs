@@ -62,10 +62,10 @@ pub(super) async fn delete(
     let _permit = gateway.listings.acquire().await;
     let actions = [Action::Read(prefix.as_bytes()), Action::Write(prefix.as_bytes())];
     let reader = gateway.range_reader("DELETE", &principal, &actions)?;
-    let delete_key = |key| gateway.dispatcher.delete_key(&principal, key, PATIENCE);
+    let delete_keys = |deletes| gateway.dispatcher.delete_keys(&principal, deletes, PATIENCE);
     let (message, count) = match dry_run {
         true => ("Nothing was deleted, because this is a dry run", reader.count(prefix.into()).await),
-        false => ("Deleted successfully", reader.delete_prefix(prefix.into(), delete_key).await),
+        false => ("Deleted successfully", reader.delete_prefix(prefix.into(), delete_keys).await),
     };
     let count = count.map_err(|error| client_failure("DELETE", &error))?;
     Ok(answer(StatusCode::OK, json!({ "message": message, "count": count })))

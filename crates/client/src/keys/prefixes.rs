@@ -3,18 +3,20 @@
 use crate::error::Error;
 use crate::keys::client::Client;
 use crate::keys::first_keys::FirstKeys;
-use crate::keys::outcome::DeleteOutcome;
+use crate::keys::outcome::Transacted;
 use crate::keys::pager::{PageSize, Pager};
 use crate::keys::ranges::RangeReader;
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt, TryFutureExt};
 use std::collections::VecDeque;
-use types::limits::{PAGE_RECORDS_MAX, RANGE_ANSWER_BYTES, VALUE_BYTES_MAX};
-use types::{Condition, ErrorCode, KeyRange, PartitionId, RangePurpose, RangeQuery};
+use types::limits::{PAGE_RECORDS_MAX, RANGE_ANSWER_BYTES, SMALL_TRANSACTION_KEYS_MAX, VALUE_BYTES_MAX};
+use types::{ErrorCode, KeyRange, OperationResult, PartitionId, RangePurpose, RangeQuery};
+use types::{Transaction, TransactionOperation};
 
-/// Deletes that are under way at once.
+/// No further transaction begins while so many are under way, or while they have so many keys.
 const DELETES_MAX: usize = 128;
+const DELETED_KEYS_MAX: usize = 2048;
 /// Approximate bytes of a page of names.
 const NAMES_PAGE_BYTES: usize = 128 << 10;
 /// The first pages of names of so many partitions have at most [`RANGE_ANSWER_BYTES`] together.
@@ -70,25 +72,30 @@ impl RangeReader {
         Ok(count)
     }
 
-    /// As [`Client::delete_prefix`]. `delete` deletes one key, and returns whether it existed.
+    /// As [`Client::delete_prefix`]. `transact` executes a transaction in one partition, and returns the results of its steps.
     ///
     /// # Errors
     /// If a request fails.
-    pub async fn delete_prefix<F>(&self, prefix: Bytes, delete: impl Fn(Bytes) -> F) -> Result<u64, Error>
+    pub async fn delete_prefix<F>(&self, prefix: Bytes, transact: impl Fn(Transaction) -> F) -> Result<u64, Error>
     where
-        F: Future<Output = Result<bool, Error>>,
+        F: Future<Output = Result<Vec<OperationResult>, Error>>,
     {
         let mut keys = UndeletedKeys { pager: self.names(prefix, None), ready: VecDeque::new() };
-        let mut deletes = FuturesUnordered::new();
+        let (mut deletes, mut keys_under_way) = (FuturesUnordered::new(), 0);
         let mut progress = DeleteProgress::default();
         loop {
-            let takes_key = progress.needs_keys() && deletes.len() < DELETES_MAX;
+            let takes_keys = progress.needs_keys() && deletes.len() < DELETES_MAX && keys_under_way < DELETED_KEYS_MAX;
             tokio::select! {
                 biased;
-                Some(outcome) = deletes.next() => progress.on_deleted(outcome)?,
-                key = keys.next(), if takes_key => {
-                    if let Some(key) = progress.on_key(key)? {
-                        deletes.push(delete_for_certain(key, &delete));
+                Some((count, outcome)) = deletes.next() => {
+                    keys_under_way -= count;
+                    progress.on_deleted(outcome)?;
+                }
+                batch = keys.next(), if takes_keys => {
+                    if let Some(batch) = progress.on_keys(batch)? {
+                        let count = batch.len();
+                        keys_under_way += count;
+                        deletes.push(delete_for_certain(batch, &transact).map(move |outcome| (count, outcome)));
                     }
                 }
                 else => return progress.finish(),
@@ -97,34 +104,40 @@ impl RangeReader {
     }
 }
 
-/// Returns whether the key existed. If an answer is lost, a second delete makes sure that the key is gone.
-async fn delete_for_certain<F>(key: Bytes, delete: &impl Fn(Bytes) -> F) -> Result<bool, Error>
+/// Returns how many of the keys existed. If an answer is lost, a second transaction makes sure that they are gone.
+async fn delete_for_certain<F>(keys: Vec<Bytes>, transact: &impl Fn(Transaction) -> F) -> Result<usize, Error>
 where
-    F: Future<Output = Result<bool, Error>>,
+    F: Future<Output = Result<Vec<OperationResult>, Error>>,
 {
-    match delete(key.clone()).await {
-        Err(unknown @ Error::Unknown { .. }) => match delete(key).await {
-            Ok(_) => Ok(true),
+    let delete = || {
+        let then = keys.iter().map(|key| TransactionOperation::Delete { key: key.clone() }).collect();
+        transact(Transaction { then, ..Transaction::default() })
+    };
+    match delete().await {
+        Ok(results) => Ok(results.iter().filter(|it| matches!(it, OperationResult::Deleted { existed: true })).count()),
+        Err(unknown @ Error::Unknown { .. }) => match delete().await {
+            Ok(_) => Ok(keys.len()),
             Err(Error::Fenced { .. }) => Err(unknown),
             Err(error) => Err(error),
         },
-        outcome => outcome,
+        Err(error) => Err(error),
     }
 }
 
-/// Hands out the keys of the pages one by one.
+/// Hands out the keys of the pages in batches, each from one partition.
 struct UndeletedKeys {
     pager: Pager,
-    ready: VecDeque<Bytes>,
+    ready: VecDeque<Vec<Bytes>>,
 }
 
 impl UndeletedKeys {
     /// Each delete that ends cancels this call, so the pager's requests must run as tasks.
-    async fn next(&mut self) -> Result<Option<Bytes>, Error> {
+    async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         while self.ready.is_empty() {
             self.pager.send();
             let Some(parts) = self.pager.next_of_all().await? else { return Ok(None) };
-            self.ready.extend(parts.into_iter().flat_map(|part| part.page.items).map(|item| item.name));
+            let batches = parts.iter().flat_map(|part| part.page.items.chunks(SMALL_TRANSACTION_KEYS_MAX));
+            self.ready.extend(batches.map(|items| items.iter().map(|item| item.name.clone()).collect()));
         }
         Ok(self.ready.pop_front())
     }
@@ -145,20 +158,20 @@ impl DeleteProgress {
         !self.has_all_keys && self.fenced.is_none()
     }
 
-    /// Returns the key to delete next.
-    fn on_key(&mut self, key: Result<Option<Bytes>, Error>) -> Result<Option<Bytes>, Error> {
-        match &key {
+    /// Returns the keys to delete next.
+    fn on_keys(&mut self, keys: Result<Option<Vec<Bytes>>, Error>) -> Result<Option<Vec<Bytes>>, Error> {
+        match &keys {
             Ok(Some(_)) => self.has_begun = true,
             Ok(None) => self.has_all_keys = true,
             Err(error) if self.has_begun => return Err(self.partly_done(error)),
             Err(_) => {}
         }
-        key
+        keys
     }
 
-    fn on_deleted(&mut self, outcome: Result<bool, Error>) -> Result<(), Error> {
+    fn on_deleted(&mut self, outcome: Result<usize, Error>) -> Result<(), Error> {
         match outcome {
-            Ok(existed) => self.deleted += u64::from(existed),
+            Ok(existed) => self.deleted += existed as u64,
             // The deletes that are under way will tell whether anything was changed.
             Err(error @ Error::Fenced { .. }) => self.fenced = Some(error),
             Err(error) => return Err(self.partly_done(&error)),
@@ -194,18 +207,14 @@ impl Client {
         self.while_progressing().range_reader().count(prefix.into()).await
     }
 
-    /// Deletes the keys that begin with `prefix`, one by one, and returns their number. Keys that are written meanwhile may stay.
+    /// Deletes the keys that begin with `prefix`, in many steps, and returns their number. Keys that are written meanwhile may stay.
     ///
     /// # Errors
     /// As [`Client::delete_fenced`]; [`Error::Unknown`] if some keys may be gone. It is safe to repeat the call.
     pub async fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Result<u64, Error> {
         self.check_outside_function()?;
         let reader = self.while_progressing().range_reader();
-        reader.delete_prefix(prefix.into(), |key| self.delete_key(key)).await
-    }
-
-    /// Returns whether the key existed.
-    async fn delete_key(&self, key: Bytes) -> Result<bool, Error> {
-        Ok(self.delete(key, Condition::None).await? != DeleteOutcome::NotFound)
+        let transact = |deletes| self.transact(deletes).map_ok(|outcome: Transacted| outcome.results);
+        reader.delete_prefix(prefix.into(), transact).await
     }
 }

@@ -224,7 +224,7 @@ class Client(BaseClient):
         return finish(for_keys(self).delete(as_bytes(key), as_condition(None, if_value, if_version), as_fences(fence)))
 
     def delete_prefix(self, prefix: Data, *, fence: Fencing = None) -> int:
-        """Deletes the keys with a prefix one by one, and returns their number. Keys that are written meanwhile may stay."""
+        """Deletes the keys with a prefix in many steps, and returns their number. Keys that are written meanwhile may stay."""
         return finish(for_keys(self).delete_prefix(as_prefix_to_delete(prefix), as_fences(fence)))
 
     def count(self, prefix: Data = b"") -> int:

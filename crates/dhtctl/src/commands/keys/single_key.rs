@@ -71,7 +71,7 @@ pub(crate) struct DelrFlags {
     /// The key, 1 to 1024 bytes.
     #[arg(required_unless_present = "many", conflicts_with_all = ["many", "dry_run"])]
     key: Option<OsString>,
-    /// Delete all keys that begin with this, one by one.
+    /// Delete all keys that begin with this, in many steps.
     #[arg(long, group = "many", conflicts_with_all = ["condition", "fence"])]
     prefix: Option<OsString>,
     /// Delete every key of the cluster.
