@@ -111,6 +111,11 @@ impl ResponseSlot {
         self.is_reserved || bytes < SMALL_BYTES || bytes <= CALLS.free()
     }
 
+    /// Whether the caller has stopped waiting.
+    pub fn is_abandoned(&self) -> bool {
+        self.sender.is_closed()
+    }
+
     /// The response counts as memory from now on, even if the caller is slow to take it.
     pub fn fill(self, mut response: Response) {
         let mut bytes = response.bytes();

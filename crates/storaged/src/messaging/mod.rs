@@ -13,6 +13,7 @@ pub(crate) mod fencing_tokens;
 pub(crate) mod log_position;
 pub(crate) mod outbox;
 pub(crate) mod promise_counter;
+pub(crate) mod read_load;
 pub(crate) mod reply_to;
 pub(crate) mod reports;
 pub(crate) mod session_state;

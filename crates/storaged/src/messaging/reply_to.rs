@@ -1,6 +1,7 @@
 //! Where the answer to a request goes, and the error messages for requests that have failed.
 
 use crate::messaging::outbox::client::ClientOutbox;
+use crate::messaging::read_load::Place;
 use dispatcher::memory::Held;
 use dispatcher::{Failure, Response, ResponseSlot, is_repeatable_read};
 use parking_lot::Mutex;
@@ -15,8 +16,8 @@ pub(crate) enum ReplyTo {
     Stream(Arc<ClientOutbox>, u64),
     /// A single call, which has come through the dispatcher or over gRPC.
     Call(ResponseSlot),
-    /// One of the partitions in a read of a range.
-    Part(Arc<Mutex<Whole>>, PartitionId),
+    /// One of the partitions in a read of a range. It has a place unless it reads no record.
+    Part(Arc<Mutex<Whole>>, PartitionId, Option<Arc<Place>>),
 }
 
 /// P74 (one request for each node): a read of a range that waits for its partitions.
@@ -60,7 +61,7 @@ impl ReplyTo {
                 slot.fill(response);
                 None
             }
-            ReplyTo::Part(whole, partition) => {
+            ReplyTo::Part(whole, partition, _) => {
                 let (reply_to, response) = whole.lock().add(partition, response)?;
                 reply_to.send(response)
             }
@@ -69,7 +70,20 @@ impl ReplyTo {
 
     /// Whether the client's request is answered with this response.
     pub(crate) fn is_last_open(&self) -> bool {
-        if let ReplyTo::Part(whole, _) = self { Arc::strong_count(whole) == 1 } else { true }
+        if let ReplyTo::Part(whole, ..) = self { Arc::strong_count(whole) == 1 } else { true }
+    }
+
+    /// Whether the client has closed its stream, or given up its call.
+    pub(crate) fn has_left(&self) -> bool {
+        match self {
+            ReplyTo::Stream(outbox, _) => outbox.is_gone(),
+            ReplyTo::Call(slot) => slot.is_abandoned(),
+            ReplyTo::Part(whole, ..) => whole.lock().reply_to.as_ref().is_none_or(ReplyTo::has_left),
+        }
+    }
+
+    pub(crate) fn place(&self) -> Option<&Arc<Place>> {
+        if let ReplyTo::Part(_, _, place) = self { place.as_ref() } else { None }
     }
 
     pub(crate) fn send_now(self, response: Response) {

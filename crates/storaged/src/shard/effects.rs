@@ -12,6 +12,7 @@ use crate::store::engine_threads::snapshot_reader::SnapshotPage;
 use crate::watches::LogReader;
 use engine::Keyspace;
 use replcore::{Effect, Event};
+use std::sync::Arc;
 use types::{ErrorCode, PartitionId, Term};
 
 impl Shard {
@@ -55,7 +56,9 @@ impl Shard {
                 }
                 Effect::HurryRead { to } => self.context.snapshot_reader.hurry(partition, to),
                 Effect::ScanState { handle, generation, query } => {
-                    let page = ScanPage { keyspace: Keyspace { partition, generation }, handle, query };
+                    let place = self.requests.pending().get(handle).and_then(|request| request.reply_to.place());
+                    let (keyspace, place) = (Keyspace { partition, generation }, place.map(Arc::downgrade));
+                    let page = ScanPage { keyspace, handle, query, place };
                     self.context.scan_reader.read(page, self.completions.clone());
                 }
                 Effect::StartKeyTimer { key, expiry } => self.start_timer(slot, &key, expiry),

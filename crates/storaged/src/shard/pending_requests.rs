@@ -126,13 +126,15 @@ impl PendingRequests {
         }
     }
 
-    /// Requests whose deadline has passed. They stay pending until their replica answers, but are returned only once.
+    /// Requests whose deadline has passed, and pages whose client has left. They stay pending until their replica answers, but are
+    /// returned only once.
     pub(crate) fn expired(&mut self, now: Moment) -> BTreeMap<PartitionId, Vec<RequestHandle>> {
         let mut expired: BTreeMap<PartitionId, Vec<RequestHandle>> = BTreeMap::new();
         for (index, place) in self.places.iter_mut().enumerate() {
             let handle = place.handle(index);
             if let Some(request) = &mut place.request
-                && request.deadline <= now
+                && request.deadline != Moment(u64::MAX)
+                && (request.deadline <= now || request.reply_to.place().is_some() && request.reply_to.has_left())
             {
                 request.deadline = Moment(u64::MAX);
                 expired.entry(request.partition).or_default().push(handle);

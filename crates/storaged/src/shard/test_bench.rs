@@ -104,6 +104,7 @@ pub(super) struct Bench {
     pub(super) task: JoinHandle<()>,
     pub(super) outbox: Arc<ClientOutbox>,
     pub(super) disk_space: watch::Sender<DiskSpace>,
+    pub(super) clock: Clock,
 }
 
 impl Bench {
@@ -187,9 +188,10 @@ impl Bench {
             clock: Clock::start(&Environment::default()),
             disk_space: disk_space.subscribe(),
         };
+        let clock = context.clock.clone();
         let task = tokio::spawn(Shard::new(context, Vec::new()).run(inputs));
         let outbox = Arc::new(ClientOutbox::default());
-        Bench { shard, log, engine, applier, memory, reports, failure, task, outbox, disk_space }
+        Bench { shard, log, engine, applier, memory, reports, failure, task, outbox, disk_space, clock }
     }
 
     /// Delivers the same message from both followers of the first partition.

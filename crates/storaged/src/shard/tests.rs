@@ -193,7 +193,7 @@ async fn an_absent_follower_is_reported_as_behind() {
 async fn a_deadline_after_the_append_makes_the_outcome_unknown() {
     let bench = Bench::serving().await;
     bench.log.let_through(false);
-    bench.send(vec![ClientRequest { deadline: Moment(0), ..put(1, 0, "key", "value") }]).await;
+    bench.send(vec![ClientRequest { deadline: bench.clock.now().after_ms(3_000), ..put(1, 0, "key", "value") }]).await;
     let _not_on_disk = bench.log.held().await;
     assert_eq!(bench.answers().await[0], Answer::Error(ErrorCode::Unknown));
 }
@@ -403,11 +403,12 @@ async fn slow_reads_from_the_disk_delay_no_quick_one() {
 
 /// Guards against a write that begins after its client has given up.
 #[tokio::test]
-async fn a_request_whose_deadline_passes_during_prefetching_does_nothing() {
+async fn a_request_that_reaches_its_shard_too_late_does_nothing() {
     let bench = Bench::serving().await;
+    let late = || ClientRequest { deadline: Moment(0), ..put(1, 0, "key", "value") };
+    assert_eq!(bench.ask(late()).await, Answer::Error(ErrorCode::DeadlineExceeded));
     bench.engine.claim_slow_reads();
-    let late = ClientRequest { deadline: Moment(0), ..put(1, 0, "key", "value") };
-    assert_eq!(bench.ask(late).await, Answer::Error(ErrorCode::DeadlineExceeded));
+    assert_eq!(bench.ask(late()).await, Answer::Error(ErrorCode::DeadlineExceeded));
     assert!(matches!(bench.ask(get(0, "key")).await, Answer::NotFound));
 }
 
@@ -434,7 +435,8 @@ async fn a_stopping_shard_answers_waiting_writes() {
 async fn a_write_whose_deadline_passes_during_a_backup_does_nothing() {
     let bench = Bench::serving().await;
     bench.hold_writes(false).await;
-    bench.send(vec![ClientRequest { deadline: Moment(0), ..put(1, 0, "key", "value") }]).await;
+    bench.send(vec![ClientRequest { deadline: bench.clock.now().after_ms(200), ..put(1, 0, "key", "value") }]).await;
+    tokio::time::sleep(std::time::Duration::from_millis(250)).await;
     bench.hold_writes(true).await;
     assert_eq!(bench.answers().await[0], Answer::Error(ErrorCode::DeadlineExceeded));
     assert!(matches!(bench.ask(get(0, "key")).await, Answer::NotFound));

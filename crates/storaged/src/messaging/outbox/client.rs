@@ -209,6 +209,11 @@ impl ClientOutbox {
         self.state.lock().has_room_for_answer(unqueued, bytes)
     }
 
+    /// Whether the client takes no more answers.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.state.lock().gone
+    }
+
     /// Bytes of answers that are queued, being sent or reserved.
     #[cfg(test)]
     pub(crate) fn waiting_bytes(&self) -> usize {

@@ -2,7 +2,7 @@
 //!
 //! | Check | The request waits | It is refused |
 //! | --- | --- | --- |
-//! | the node and the deadline | | if the node is stopping, or the deadline has passed during a wait |
+//! | the node and the deadline | | if the node is stopping, or the deadline has passed |
 //! | the engine | once, if it is a write and the engine is behind | |
 //! | the disk | once, while its records are read into memory | |
 //! | a backup | while the backup holds writes | if too many requests wait |
@@ -74,8 +74,7 @@ impl Shard {
             return Verdict::Refuse(ErrorCode::ShuttingDown, None);
         }
         // A request that has waited for its fencing token gets a more exact error below.
-        let is_late = waited_for.is_some() && self.now >= request.deadline;
-        if is_late && waited_for != Some(Reason::FencingToken) {
+        if self.now >= request.deadline && waited_for != Some(Reason::FencingToken) {
             return Verdict::Refuse(ErrorCode::DeadlineExceeded, None);
         }
         if let Some(wait) = self.wait_for_storage(request, waited_for) {

@@ -5,9 +5,12 @@ use crate::messaging::reply_to::{ReplyTo, Whole};
 use crate::shard::worker::Shard;
 use replcore::{Event, Gathering, RequestHandle};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use types::{ErrorCode, PartitionId, RangePurpose, RangeQuery, Seq};
 use wire::ranges::RangeRead;
 use wire::requests::ClientOperation;
+
+const TOO_MANY_READS: &str = "the node has too many scans and counts to read this one in time; try again later";
 
 impl Shard {
     /// A client's request has arrived.
@@ -17,6 +20,15 @@ impl Shard {
         let leads = |partition: PartitionId| view.configuration(partition).is_some_and(|it| it.primary() == Some(own));
         // The first partition stays in any case. If it has moved, it tells the client so.
         let led: Vec<_> = read.partitions.iter().filter(|(id, _)| *id == request.partition || leads(*id)).collect();
+        let left = Duration::from_millis(request.deadline.0.saturating_sub(self.now.0));
+        let load = self.context.scan_reader.load();
+        let lane = if read.query.purpose == RangePurpose::Check || read.query.records_max == 0 {
+            None
+        } else if let Some(lane) = load.admit(&read.query, led.len(), left) {
+            Some(lane)
+        } else {
+            return self.refuse(reply_to, request.partition, ErrorCode::Overloaded, Some(TOO_MANY_READS));
+        };
         let gathering = Gathering::new(read.query.purpose, led.len());
         let whole = Whole::new(reply_to, gathering, &request.operation);
         let mut by_shard: BTreeMap<usize, Vec<_>> = BTreeMap::new();
@@ -24,7 +36,7 @@ impl Shard {
             let part = RangeRead { query: read.query.clone(), partitions: vec![(partition, at)] };
             let part = ClientRequest::new(partition, ClientOperation::ReadRange(Box::new(part)), request.deadline);
             let of_shard = by_shard.entry(self.context.shards.index_of(partition)).or_default();
-            of_shard.push((ReplyTo::Part(whole.clone(), partition), part));
+            of_shard.push((ReplyTo::Part(whole.clone(), partition, lane.map(|lane| load.take_place(lane))), part));
         }
         drop(whole);
         let here = by_shard.remove(&self.context.index).unwrap_or_default();

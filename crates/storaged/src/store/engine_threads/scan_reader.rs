@@ -1,7 +1,7 @@
 //! Reads pages of the state for clients' scans.
 //!
-//! This is a thread of its own, because the snapshot reader is throttled. Its queue is bounded by the number of requests that
-//! the shards have pending.
+//! This is a thread of its own, because the snapshot reader is throttled. P95 (no work in vain): short and long reads share
+//! its time equally, and a page is dropped once its request has ended. [`ReadLoad`] bounds the queues.
 //!
 //! A page is read at one instant: `applied` is the same before and after the read. The applier gives a partition new
 //! changes every few seconds at most, so a page rarely has to be read again.
@@ -9,12 +9,15 @@
 use super::{ReplyTo, reply, report_damage, spawn};
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
+use crate::messaging::read_load::{Lane, Place, ReadLoad};
 use crate::messaging::shard_inbox::Completion;
 use bytes::Bytes;
 use engine::{Engine, EngineError, Keyspace, Selection};
 use replcore::{Event, RequestHandle};
-use std::sync::{Arc, mpsc};
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak, mpsc};
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 use types::{RangeQuery, Record, Seq};
 
 /// One page to read.
@@ -24,6 +27,38 @@ pub(crate) struct ScanPage {
     /// The client's request.
     pub(crate) handle: RequestHandle,
     pub(crate) query: RangeQuery,
+    /// `None` if the replica reads for itself.
+    pub(crate) place: Option<Weak<Place>>,
+}
+
+impl ScanPage {
+    /// `None` once its request has ended.
+    fn lane(&self) -> Option<Lane> {
+        self.place.as_ref().map_or(Some(Lane::Short), |place| Some(place.upgrade()?.lane))
+    }
+}
+
+#[derive(Debug)]
+struct Queues<T> {
+    /// By [`Lane`].
+    waiting: [VecDeque<T>; 2],
+    /// The time that each lane has had since both have work.
+    used: [Duration; 2],
+}
+
+impl<T> Queues<T> {
+    fn new() -> Queues<T> {
+        Queues { waiting: Default::default(), used: Default::default() }
+    }
+
+    fn next(&mut self) -> Option<(Lane, T)> {
+        if self.waiting.iter().any(VecDeque::is_empty) {
+            self.used = Default::default();
+        }
+        let with_work = [Lane::Short, Lane::Long].into_iter().filter(|lane| !self.waiting[*lane as usize].is_empty());
+        let lane = with_work.min_by_key(|lane| self.used[*lane as usize])?;
+        Some((lane, self.waiting[lane as usize].pop_front()?))
+    }
 }
 
 #[derive(Debug)]
@@ -38,6 +73,7 @@ struct ReadPage {
 #[derive(Clone, Debug)]
 pub(crate) struct ScanReader {
     pages: mpsc::Sender<(ScanPage, ReplyTo)>,
+    load: ReadLoad,
 }
 
 impl ScanReader {
@@ -48,8 +84,13 @@ impl ScanReader {
         failure: Arc<NodeFailure>,
     ) -> Result<(ScanReader, JoinHandle<()>), Error> {
         let (pages, queue) = mpsc::channel();
-        let thread = spawn("scan-reader", failure, move || work(engine.as_ref(), &queue))?;
-        Ok((ScanReader { pages }, thread))
+        let reader = ScanReader { pages, load: ReadLoad::default() };
+        let load = reader.load.clone();
+        Ok((reader, spawn("scan-reader", failure, move || work(engine.as_ref(), &queue, &load))?))
+    }
+
+    pub(crate) fn load(&self) -> &ReadLoad {
+        &self.load
     }
 
     pub(crate) fn read(&self, page: ScanPage, reply_to: ReplyTo) {
@@ -58,9 +99,29 @@ impl ScanReader {
     }
 }
 
-fn work(engine: &dyn Engine, queue: &mpsc::Receiver<(ScanPage, ReplyTo)>) -> Result<(), EngineError> {
-    while let Ok((ScanPage { keyspace, handle, query }, reply_to)) = queue.recv() {
-        match read(engine, keyspace, &query) {
+fn work(engine: &dyn Engine, inbox: &mpsc::Receiver<(ScanPage, ReplyTo)>, load: &ReadLoad) -> Result<(), EngineError> {
+    let mut queues = Queues::new();
+    loop {
+        let first = if queues.waiting.iter().all(VecDeque::is_empty) {
+            let Ok(first) = inbox.recv() else { return Ok(()) };
+            Some(first)
+        } else {
+            None
+        };
+        for (page, reply_to) in first.into_iter().chain(inbox.try_iter()) {
+            if let Some(lane) = page.lane() {
+                queues.waiting[lane as usize].push_back((page, reply_to));
+            }
+        }
+        let Some((lane, (page, reply_to))) = queues.next().filter(|(_, (page, _))| page.lane().is_some()) else {
+            continue;
+        };
+        let (ScanPage { keyspace, handle, query, .. }, began) = (page, Instant::now());
+        let outcome = read(engine, keyspace, &query);
+        let took = began.elapsed();
+        queues.used[lane as usize] += took;
+        load.note_page(lane, took);
+        match outcome {
             Ok(ReadPage { applied, records, ended }) => {
                 let event = Event::Scanned { handle, applied, records, ended };
                 reply(&reply_to, Completion::ForReplica(keyspace.partition, Box::new(event)));
@@ -69,7 +130,6 @@ fn work(engine: &dyn Engine, queue: &mpsc::Receiver<(ScanPage, ReplyTo)>) -> Res
             Err(error) => return Err(error),
         }
     }
-    Ok(())
 }
 
 /// Reads the page again if changes were applied meanwhile.
@@ -112,6 +172,40 @@ mod tests {
         let through = EntryId { term: Term(1), seq: Seq(1) };
         engine.apply(&[ApplyBatch { keyspace: KEYSPACE, through, changes: changes.collect() }]).unwrap();
         engine
+    }
+
+    /// Guards against a short list that waits for all counts, and against counts that never get a turn.
+    #[test]
+    fn short_and_long_reads_share_the_time() {
+        let mut queues = Queues::new();
+        queues.waiting = [VecDeque::from([1; 7]), VecDeque::from([3; 3])];
+        let mut order = Vec::new();
+        while let Some((lane, ms)) = queues.next() {
+            queues.used[lane as usize] += Duration::from_millis(ms);
+            order.push(ms);
+        }
+        assert_eq!(order, [1, 3, 1, 1, 1, 3, 1, 1, 1, 3]);
+    }
+
+    /// Guards against reading for a request that has timed out.
+    #[test]
+    fn a_page_is_dropped_when_its_request_has_ended() {
+        let (load, (pages, inbox), (reply_to, mut replies)) =
+            (ReadLoad::default(), mpsc::channel(), tokio::sync::mpsc::unbounded_channel());
+        let [ended, waiting] = [(); 2].map(|()| load.take_place(Lane::Long));
+        for (number, place) in (1..).zip([Some(&ended), Some(&waiting), None]) {
+            let (handle, place) = (RequestHandle(number), place.map(Arc::downgrade));
+            pages
+                .send((ScanPage { keyspace: KEYSPACE, handle, query: query("", "", 9), place }, reply_to.clone()))
+                .unwrap();
+        }
+        drop((ended, pages));
+        work(&engine_with(&["a"]), &inbox, &load).unwrap();
+        let handles = std::iter::from_fn(|| match replies.try_recv().ok()? {
+            Completion::ForReplica(_, event) if let Event::Scanned { handle, .. } = *event => Some(handle.0),
+            other => panic!("{other:?}"),
+        });
+        assert_eq!(Vec::from_iter(handles), [3, 2]);
     }
 
     /// Guards against a scan that misses the name equal to the prefix, reads beyond the prefix, or never ends.

@@ -99,3 +99,46 @@ async fn more_ttls_than_fit_into_memory_all_end() -> Result<()> {
     ensure!(count["key-count"] == 5_000, "{count}");
     Ok(())
 }
+
+/// P94 (no orphans). Guards against timers that outlive their keys, and against a prefix that is deleted key by key.
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_deleted_prefix_takes_few_requests_and_leaves_no_timer() -> Result<()> {
+    let (_playground, leaders, node) = start()?;
+    import(&leaders, 0..10_000, r#","ttl_ms":3600000"#)?;
+    await_metric(&node, "storaged_expiring_keys", 10_000.0).await?;
+    let (client, before) =
+        (Client::connect(&leaders, Options::default()).await?, metric(&node, "storaged_requests_total").await?);
+    ensure!(client.delete_prefix("~").await? == 10_000 && client.count("~").await? == 0);
+    await_metric(&node, "storaged_expiring_keys", 0.0).await?;
+    let requests = metric(&node, "storaged_requests_total").await? - before;
+    ensure!(requests < 1_000.0, "{requests} requests");
+    Ok(())
+}
+
+/// P95 (no work in vain). Guards against a node that goes on counting for clients that have left.
+#[tokio::test]
+#[ignore = "slow"]
+async fn nothing_is_read_for_a_client_that_has_left() -> Result<()> {
+    const KEYS: u32 = 20_000;
+    const COUNTS: usize = 2_000;
+    let (_playground, leaders, node) = start()?;
+    import(&leaders, 0..KEYS, "")?;
+    await_metric(&node, "storaged_unapplied_bytes", 0.0).await?;
+    let counts_read = async || anyhow::Ok(metric(&node, "storaged_scanned_records_total").await? / f64::from(KEYS));
+    let flooder = Client::connect(&leaders, Options::default()).await?;
+    let flood = futures::future::join_all((0..COUNTS).map(|_| flooder.count("~")));
+    let has_begun = async {
+        while counts_read().await? < 3.0 {}
+        anyhow::Ok(())
+    };
+    tokio::select! {
+        _ = flood => anyhow::bail!("the flood has ended too early"),
+        begun = has_begun => begun?,
+    }
+    drop(flooder);
+    ensure!(Client::connect(&leaders, Options::default()).await?.count("~").await? == u64::from(KEYS));
+    let read = counts_read().await?;
+    ensure!(read < COUNTS as f64 / 4.0, "the node has read as much as for {read} counts");
+    Ok(())
+}
