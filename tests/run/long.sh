@@ -64,6 +64,10 @@ for suite in "${suites[@]}"; do
         budget) # 2 GB through a front, within the memory of each process; needs 4 GiB of memory and 25 GB of disk
             build_release
             E2E_DHTCTL=$PWD/target/release/dhtctl RINGLEADER_LONG_TESTS=1 tests 'package(e2e) & test(budgets::)' --no-capture ;;
+        aging) # nine rounds in which keys, leases, locks, watches, clients, users, tenants and nodes come and go, and no cost may keep rising
+            build_release
+            run crates/python/tests/run.sh --compile
+            run target/python-tests/bin/python -B tests/processes/aging/run.py target/release/dhtctl ;;
         spread) # one storage node, then ten, then one
             run tests/processes/e2e/one_node_to_ten_and_back.sh ;;
         outage) # idle watchers through a network outage of two minutes; needs root

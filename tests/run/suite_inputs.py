@@ -22,6 +22,7 @@ INPUTS = {
     "bugs": "crates proto tests",
     "e2e": "tests/processes/e2e tests/processes/ancestors .config",
     "budget": "tests/processes/e2e",
+    "aging": "crates/dhtctl crates/python tests/processes/aging",
     "spread": "crates/dhtctl tests/processes/e2e/one_node_to_ten_and_back.sh",
     "outage": "crates/dhtctl tests/processes/e2e/network_outage.sh",
     "security": "crates/dhtctl tests/processes/security docs/operate/security.md",
