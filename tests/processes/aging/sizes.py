@@ -14,7 +14,17 @@ import time
 from collections.abc import Iterator
 from typing import TextIO, cast
 
-from playground import Playground, Process, disk_mib, fetch, memory_mib, metric, playground, seconds, until
+from playground import (
+    Playground,
+    Process,
+    disk_mib,
+    fetch,
+    memory_mib,
+    metric,
+    playground,
+    seconds,
+    until,
+)
 
 MEMORY = "256MiB"
 VALUE = "v" * 100
