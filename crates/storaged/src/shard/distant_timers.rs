@@ -39,6 +39,8 @@ pub(super) struct DistantTimers {
     blocks: BTreeSet<Block>,
     free_offsets: Vec<u64>,
     last_taken: Block,
+    /// The blocks that the present sweep has not taken yet.
+    unswept: BTreeSet<Block>,
     timers: usize,
 }
 
@@ -81,10 +83,19 @@ impl DistantTimers {
         self.take(self.blocks.first().copied())
     }
 
+    /// [`DistantTimers::take_next`] takes each of the present blocks before any later one.
+    pub(super) fn begin_sweep(&mut self) {
+        self.unswept.clone_from(&self.blocks);
+    }
+
+    pub(super) fn is_sweeping(&self) -> bool {
+        !self.unswept.is_empty()
+    }
+
     /// Removes a block and returns its timers. Successive calls cycle through all blocks.
     pub(super) fn take_next(&mut self) -> io::Result<Vec<DistantTimer>> {
         let mut later = self.blocks.range((Bound::Excluded(self.last_taken), Bound::Unbounded));
-        let block = later.next().or(self.blocks.first()).copied();
+        let block = self.unswept.first().or_else(|| later.next()).or(self.blocks.first()).copied();
         self.last_taken = block.unwrap_or_default();
         self.take(block)
     }
@@ -95,6 +106,7 @@ impl DistantTimers {
         file.read_exact_at(&mut content, offset)?;
         let timers = decode(content.into()).ok_or_else(|| io::Error::other("a block doesn't match its checksum"))?;
         self.blocks.remove(&block);
+        self.unswept.remove(&block);
         self.free_offsets.push(offset);
         self.timers -= timers.len();
         if self.blocks.is_empty() {

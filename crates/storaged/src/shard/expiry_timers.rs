@@ -46,7 +46,7 @@ pub(crate) struct ExpiryTimers {
     /// The memory of all other timers, which can't move to the file.
     pinned_bytes: usize,
     distant: DistantTimers,
-    /// Roughly how many timers in the file their replicas have stopped.
+    /// How many timers in the file their replicas have stopped since the last sweep of the file began, at most.
     stopped_in_file: usize,
     /// By slot: how often its replica has ceased to serve.
     tenures: FxHashMap<usize, u32>,
@@ -235,7 +235,7 @@ impl ExpiryTimers {
         let first_ms = self.ends.first().map(|(end_ms, ..)| *end_ms).into_iter().chain(self.next_distant_ms()).min();
         let left_ms = first_ms.map(|end_ms| end_ms.saturating_add(1).saturating_sub(passed_ms()));
         let end = left_ms.map(|left_ms| now.after_ms(left_ms.min(SLEEP_MAX_MS)));
-        let prune = self.is_mostly_stopped().then(|| now.after_ms(PRUNE_EVERY_MS));
+        let prune = (self.is_mostly_stopped() || self.distant.is_sweeping()).then(|| now.after_ms(PRUNE_EVERY_MS));
         self.due.first().map(|(due, ..)| *due).into_iter().chain(end).chain(prune).min()
     }
 
@@ -286,7 +286,7 @@ impl ExpiryTimers {
     }
 
     fn is_mostly_stopped(&self) -> bool {
-        2 * self.stopped_in_file > self.distant.len()
+        self.has_file() && 2 * self.stopped_in_file > self.distant.len()
     }
 
     fn tenure(&self, slot: usize) -> u32 {
@@ -328,15 +328,16 @@ impl ExpiryTimers {
         now: Moment,
         is_replaced: impl Fn(usize, &Bytes, Seq) -> bool,
     ) -> io::Result<()> {
-        if self.to_prune > 0 || self.is_mostly_stopped() {
+        if self.is_mostly_stopped() && !self.distant.is_sweeping() {
+            self.stopped_in_file = 0;
+            self.distant.begin_sweep();
+        }
+        if self.to_prune > 0 || self.distant.is_sweeping() {
             let mut timers = self.distant.take_next()?;
             let checked = timers.len();
             timers.retain(|it| it.tenure == self.tenure(it.slot) && !is_replaced(it.slot, &it.key, it.version));
             // Timers that are still valid add to `to_prune` again when they return to the file.
             self.to_prune = self.to_prune.saturating_sub(checked.max(1) + 2 * timers.len());
-            // At least half of a block counts, so that pruning ends even if the estimate is too high.
-            let counted = (checked - timers.len()).max(checked.div_ceil(2));
-            self.stopped_in_file = self.stopped_in_file.saturating_sub(counted).min(self.distant.len());
             self.bring_back(timers, now);
         }
         Ok(())
@@ -521,6 +522,29 @@ mod tests {
         }
         assert!(timers.len() <= 2 * 200, "{} timers for 200 keys", timers.len());
         assert!(fire(&mut timers, WALL_CLOCK_MS + 90_000_000).is_superset(&(0..20_000).step_by(100).collect()));
+    }
+
+    /// P94 (no orphans). Guards against timers that stay in the file because their keys were deleted in the middle of a sweep.
+    #[test]
+    fn no_timer_stays_whenever_the_file_is_pruned() {
+        for prunes_every in [7, 128, 1_000, 3_000] {
+            let mut timers = ExpiryTimers::new(400_000, std::env::temp_dir());
+            (0..10_000).for_each(|number| begin_bounded(&mut timers, 0, number, number, 86_400_000 + number));
+            let mut deleted = BTreeSet::new();
+            // In the order of partitions, which has nothing to do with that of the TTLs.
+            for number in (0..10_000).map(|step| step * 7_919 % 10_000) {
+                timers.over(0, &[(number.to_string().into(), Seq(number))]);
+                deleted.insert(Seq(number));
+                if deleted.len() % prunes_every == 0 {
+                    timers.prune_file(Moment(0), |_, _, version| deleted.contains(&version)).unwrap();
+                    timers.make_room(Moment(0), || 10_000);
+                }
+            }
+            while timers.next(Moment(0), || WALL_CLOCK_MS) == Some(Moment(PRUNE_EVERY_MS)) {
+                timers.prune_file(Moment(0), |_, _, _| true).unwrap();
+            }
+            assert_eq!(timers.len(), 0, "pruned after every {prunes_every} deletions");
+        }
     }
 
     /// Guards against timers of leases that take memory beyond the budget unnoticed.
