@@ -127,8 +127,10 @@ impl Primary {
             self.decide(local, attempt.counter, leader);
         }
         let last = local.data.log.last().seq;
+        // Even a write that changes nothing has seen the appended entries. Readers must not see less than it has.
+        let stays_hidden = last > before || answer.is_some() && last > local.data.committed;
         for (attempt, keys) in check.attempts.into_iter().chain([(id, check.keys)]) {
-            if last > before {
+            if stays_hidden {
                 self.transactions.on_commit.push_back((last, OnCommit::Released { attempt, keys, reports: false }));
                 self.transactions.checked_through = last;
             } else {
