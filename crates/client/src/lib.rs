@@ -14,7 +14,7 @@
 //!
 //! | folder | its job |
 //! | --- | --- |
-//! | `keys` | reads, writes, transactions, lists, scans and watches |
+//! | `keys` | reads, writes, transactions, lists, scans, snapshots, watches and caches |
 //! | `coordination` | leases, locks and elections, which the viewleaders manage: see [`Coordination`] |
 //! | `admin` | status, operators' orders, certificates and backups. No other folder uses it |
 //! | `transport` | the connections and the cached view. It uses no other folder |
@@ -61,12 +61,14 @@ pub use coordination::{
     BootInstant, Coordination, HeldLock, Lease, LeaseStatus, LockObserver, LockRequest, LockStatus,
 };
 pub use error::{Error, Unanswered, UnansweredCause};
+pub use keys::cache::Cache;
 pub use keys::client::{Client, Options};
 pub use keys::functions::{Attempts, Tx};
 pub use keys::list::{ListOptions, Listing};
 pub use keys::outcome::{DeleteOutcome, Found, PutOutcome, Route, Transacted, Written};
 pub use keys::scan::{Scan, ScanItem, ScanOptions};
 pub use keys::scratch::Scratch;
+pub use keys::snapshot::Snapshot;
 pub use keys::transaction::TransactionBuilder;
 pub use keys::ttls::Ttl;
 pub use keys::watch::{

@@ -21,7 +21,7 @@ mod ranges;
 mod response;
 
 pub use call::{Answered, Backoff, Dispatcher, Patience};
-pub use client::ranges::Pager;
+pub use client::ranges::{Pager, RangeReader};
 pub use cluster_client::ClusterClient;
 pub use database::Database;
 pub use held_body::HeldBody;

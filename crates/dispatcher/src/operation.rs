@@ -112,7 +112,7 @@ pub fn answer_bytes_max(operation: &ClientOperation) -> usize {
         ClientOperation::Get(_) => VALUE_BYTES_MAX,
         ClientOperation::Collect(keys) => TRANSACTION_READ_BYTES_MAX.min(keys.len() * VALUE_BYTES_MAX),
         ClientOperation::ReadRange(read) => match read.query.purpose {
-            RangePurpose::Count | RangePurpose::Check => 0,
+            RangePurpose::Count | RangePurpose::Check | RangePurpose::Open | RangePurpose::Keep => 0,
             _ if read.query.records_max == 0 => 0,
             _ => (read.partitions.len() * read.query.bytes_max).min(RANGE_ANSWER_BYTES + read.query.bytes_max),
         },

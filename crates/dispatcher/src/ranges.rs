@@ -10,6 +10,7 @@ use daemon::gate::Principal;
 use futures::future::BoxFuture;
 use replcore::Answer;
 use std::sync::Arc;
+use std::time::Duration;
 use types::{ErrorCode, OnFailure, OperationResult, RangePart, Transaction, View};
 use wire::ranges::RangeRead;
 
@@ -84,6 +85,10 @@ impl<P: Fn() -> Patience + Send + Sync> Source for ThroughDispatcher<P> {
         })
     }
 
+    fn timeout(&self) -> Duration {
+        (self.patience)().answer
+    }
+
     fn random(&self) -> f64 {
         fastrand::f64()
     }
@@ -103,7 +108,6 @@ mod tests {
     use futures::FutureExt;
     use std::collections::BTreeSet;
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-    use std::time::Duration;
     use types::{ClusterId, Configuration, Epoch, NodeId, Page, PageItem, PartitionCount, PartitionId, Seq};
     use wire::requests::ClientOperation;
 

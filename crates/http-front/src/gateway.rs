@@ -36,7 +36,7 @@ pub(super) struct Gateway {
     pub(super) dispatcher: Arc<Dispatcher>,
     /// Lists of keys take much memory while they are made.
     pub(super) listings: Semaphore,
-    /// The same for lists of one instant. They may wait long for their keys to rest, so they have permits of their own.
+    /// The same for lists of one instant. They are larger, so they have permits of their own.
     pub(super) snapshots: Semaphore,
     /// Each waits until all data has moved.
     pub(super) view_changes: Arc<Semaphore>,

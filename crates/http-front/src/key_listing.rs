@@ -1,7 +1,7 @@
 //! Lists the first keys with a prefix, in order, for scripts without a client library.
 //!
-//! Answers are small and made in memory: of the first keys of every partition, the first ones overall are kept. Like any
-//! scan, the list has everything that was acknowledged before it began. The client library scans more.
+//! Answers are small and made in memory: of the first keys of every partition, the first ones overall are kept. Each answer
+//! shows one instant. The client library scans more.
 //!
 //! An answer can have fewer keys than `limit`, because its bytes are limited, too. If it says `"more": true`, repeat the request
 //! with `&cursor=` and the answer's `cursor` for the keys after it.

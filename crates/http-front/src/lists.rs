@@ -1,7 +1,7 @@
 //! `GET /kvs/list`: the keys of a range with their values, as they were at one instant (P75, lists).
 
 use super::answer::{bad_request, refusal};
-use super::gateway::{Gateway, PATIENCE, client_failure};
+use super::gateway::{Gateway, client_failure};
 use super::input::Listed;
 use super::turns;
 use axum::extract::rejection::QueryRejection;
@@ -34,7 +34,7 @@ pub(super) async fn list(
     let reader = gateway.range_reader("GET", &principal, &[Action::Read(listed.prefix.as_bytes())])?;
     // The semaphore is never closed.
     let _permit = gateway.snapshots.acquire().await;
-    let listing = reader.list(&options(&listed), PATIENCE.answer).await;
+    let listing = reader.list(&options(&listed)).await;
     let listing = listing.map_err(|error| client_failure("GET", &for_http(error)))?;
     let cursor = listing.cursor.to_string();
     // The finished answer is counted by `memory::bound`.

@@ -227,28 +227,13 @@ async fn of_type(gateway: &Gateway, database: Database, keys: &[Bytes], kind: &[
     Ok(found)
 }
 
-/// `KEYS pattern`
+/// `KEYS pattern`: shows one instant.
 async fn matching(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Reply> {
     let (database, pattern) = (arguments.database, arguments.pattern()?);
-    let mut search = gateway.search(stored_prefix(database, &pattern), None)?;
-    let (mut keys, mut bytes) = (Vec::new(), 0);
-    while let Some(found) = gateway.next_keys(&mut search).await? {
-        for of_partition in found {
-            let names = of_partition.iter().filter_map(|key| name_in(database, key));
-            for name in names.filter(|name| glob::fits(&pattern, name)) {
-                bytes += name.len() + size_of::<Reply>();
-                keys.push(Reply::Bytes(Bytes::copy_from_slice(&name)));
-            }
-            if bytes > ANSWER_BYTES_MAX {
-                return Err(Reply::error("ERR too many keys for one answer; use SCAN"));
-            }
-            // A pattern can be slow, and this thread also serves partitions.
-            if !of_partition.is_empty() {
-                tokio::task::yield_now().await;
-            }
-        }
-    }
-    Ok(Reply::List(keys))
+    let choose = |key: &Bytes| name_in(database, key).filter(|name| glob::fits(&pattern, name));
+    let names = gateway.choose_keys(stored_prefix(database, &pattern), choose, ANSWER_BYTES_MAX).await?;
+    let names = names.ok_or_else(|| Reply::error("ERR too many keys for one answer; use SCAN"))?;
+    Ok(Reply::List(names.into_iter().map(Reply::Bytes).collect()))
 }
 
 /// `DBSIZE`: has every write that was acknowledged before.

@@ -13,7 +13,7 @@ use crate::waits::{WAIT_MAX, Waits};
 use bytes::Bytes;
 use daemon::gate::Principal;
 use dispatcher::memory::Held;
-use dispatcher::{Answered, Backoff, Dispatcher, KeyCount, Operation, Pager, Patience, Status};
+use dispatcher::{Answered, Backoff, Dispatcher, KeyCount, Operation, Pager, Patience, RangeReader, Status};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -180,9 +180,28 @@ impl Gateway {
     /// # Errors
     /// As [`Gateway::status`].
     pub(crate) fn search(&self, prefix: Bytes, only: Option<PartitionId>) -> Result<Pager, Reply> {
+        Ok(self.range_reader()?.names(prefix, only))
+    }
+
+    /// What `choose` makes of the keys with a prefix, all of one instant. `None` if their replies would take more than `bytes_max`.
+    ///
+    /// # Errors
+    /// As [`Gateway::call`].
+    pub(crate) async fn choose_keys(
+        &self,
+        prefix: Bytes,
+        choose: impl Fn(&Bytes) -> Option<Bytes>,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<Bytes>>, Reply> {
+        let reader = self.range_reader()?;
+        let chosen = reader.chosen_names(prefix, choose, |name| name.len() + size_of::<Reply>(), bytes_max);
+        self.waits.watch(&self.principal, &BTreeSet::new(), chosen).await.map_err(|error| self.reply_to(error.into()))
+    }
+
+    fn range_reader(&self) -> Result<RangeReader, Reply> {
         let gateway = self.clone();
         let reader = self.dispatcher.range_reader(self.principal.clone(), move || gateway.patience(Size::Small));
-        Ok(reader.map_err(|failed| self.reply_to(failed))?.names(prefix, only))
+        reader.map_err(|failed| self.reply_to(failed))
     }
 
     /// More keys, as one list for each partition that was read. `None` at the end. A key keeps the whole message that it arrived
@@ -238,6 +257,7 @@ pub(crate) fn failure(code: ErrorCode, message: &str) -> Reply {
         | ErrorCode::StampTooOld
         | ErrorCode::ShuttingDown
         | ErrorCode::Damaged
+        | ErrorCode::SnapshotLost
         | ErrorCode::NotBootstrapped
         | ErrorCode::NoLeader
         | ErrorCode::Conflict => format!("UNAVAILABLE nothing was done, try again: {message}"),

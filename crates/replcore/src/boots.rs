@@ -7,7 +7,7 @@
 use crate::partition_data::PartitionData;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
-use types::{Batch, BootId, Change, Entry, RecordKey, RecordKind, Seq};
+use types::{Batch, BootId, Change, Entry, KeyRange, RecordKey, RecordKind, Seq};
 
 const KEY: RecordKey = RecordKey { kind: RecordKind::Boot, name: Bytes::new() };
 
@@ -50,10 +50,10 @@ pub(crate) fn first_entry(
 
 /// Whether a primary with this data knows that its log up to `position` is the one that the primary with this boot ID had.
 pub(crate) fn continues(data: &PartitionData, position: Seq, boot: BootId) -> bool {
-    let Some(entries) = (position <= data.committed).then(|| data.log.following(position, data.committed)).flatten()
-    else {
-        return false;
-    };
+    // The history keeps the entries with such a record, whichever keys it drops.
+    let no_keys = KeyRange::default().before(Bytes::new());
+    let entries = data.log.following(position, data.committed, &no_keys);
+    let Some(entries) = entries.ok().filter(|_| position <= data.committed) else { return false };
     let mut term = None;
     let first_entries = entries.filter(|entry| term.replace(entry.id.term) != Some(entry.id.term));
     let mut earlier = first_entries.filter_map(Succession::in_entry).map(|succession| succession.previous);

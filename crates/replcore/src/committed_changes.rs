@@ -5,14 +5,14 @@
 //! can't do harm either, because what it knows to be committed stays committed.
 //!
 //! If entries that a watcher needs are gone, it is told so. To make that rare, trimmed entries stay in memory for a
-//! while ([`Settings::history_bytes_max`](crate::Settings::history_bytes_max)). After a restart or a snapshot there are
+//! while (`history.rs`). After a restart or a snapshot there are
 //! none.
 
 use crate::boots;
 use crate::replica::{Replica, Role};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
-use types::{Batch, BootId, Change, ErrorCode, Expiry, Lifetime, ProtocolLevel, RecordKind, Seq};
+use types::{Batch, BootId, Change, ErrorCode, Expiry, KeyRange, Lifetime, ProtocolLevel, RecordKind, Seq};
 
 /// A change of a client's key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,7 +44,7 @@ pub struct CommittedChanges {
 pub enum ChangesError {
     /// The replica does not serve clients.
     Refused(ErrorCode),
-    /// The next entry is gone. Contains the oldest one that is left.
+    /// A change that the watcher needs may be gone. From this entry on, none is.
     Compacted(Seq),
     /// The watcher claims to have seen more than is committed. Contains the last committed entry.
     Beyond(Seq),
@@ -70,30 +70,34 @@ fn changed_keys(seq: Seq, mut changes: Vec<Change>) -> impl Iterator<Item = Chan
 
 impl Replica {
     /// The changes committed after entry `after`: as many entries as fit into `bytes_max`, but at least one if there is
-    /// one.
+    /// one. Changes outside `range` may be missing.
     ///
     /// # Errors
     /// [`ChangesError`] says why there is nothing to show.
-    pub fn committed_after(&self, after: Seq, bytes_max: usize) -> Result<CommittedChanges, ChangesError> {
+    pub fn committed_after(
+        &self,
+        after: Seq,
+        range: &KeyRange,
+        bytes_max: usize,
+    ) -> Result<CommittedChanges, ChangesError> {
         let end = self.serves_through().ok_or_else(|| ChangesError::Refused(self.refusal()))?;
         if after > end {
             return Err(ChangesError::Beyond(end));
         }
-        let log = &self.local.data.log;
-        let entries = log.following(after, end).ok_or_else(|| ChangesError::Compacted(log.oldest()))?;
+        let entries = self.local.data.log.following(after, end, range).map_err(ChangesError::Compacted)?;
         let mut found = CommittedChanges { changes: Vec::new(), through: after };
         let mut bytes = 0;
         for entry in entries {
             bytes += entry.payload.len();
             if bytes > bytes_max && found.through > after {
-                break;
+                return Ok(found);
             }
             let seq = entry.id.seq;
             let batch = Batch::decode(&entry.payload).expect("an entry is decoded before it is appended");
             found.changes.extend(changed_keys(seq, batch.changes));
             found.through = seq;
         }
-        Ok(found)
+        Ok(CommittedChanges { through: end, ..found })
     }
 
     /// Tells the boot ID of this start of the node, and the level of the view that follows. Terms record it once all replicas can

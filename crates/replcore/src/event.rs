@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::{
     AttemptId, Configuration, EndedGrants, EntryId, Epoch, Generation, GrantAnswer, LeaseId, ListedRange, Mutation,
-    NodeId, OnFailure, PartitionId, RangePurpose, RangeQuery, Record, RecordKey, RequestId, Seq, Stamp, Term,
-    TransactionPart, View,
+    NodeId, OnFailure, PartitionId, RangePurpose, RangeQuery, RangeSnapshotId, Record, RecordKey, RequestId, Seq,
+    Stamp, Term, TransactionPart, View,
 };
 
 /// A client's write.
@@ -112,6 +112,20 @@ pub enum Event {
     /// P75 (lists): a client asks whether a range has changed. The answer is an empty page if not, and otherwise
     /// [`Answer::ConditionFailed`](crate::Answer::ConditionFailed).
     CheckRange { handle: RequestHandle, listed: ListedRange },
+    /// P96 (snapshots of ranges): a client opens a snapshot, checks it, reads a page of it, or keeps it.
+    InSnapshot {
+        /// The request to answer.
+        handle: RequestHandle,
+        id: RangeSnapshotId,
+        query: Box<RangeQuery>,
+        /// As in [`Event::read_range`].
+        at: Seq,
+    },
+    /// Five seconds have passed. Needed only while the replica has [snapshots](crate::Replica::range_snapshots), which end if
+    /// their readers stay silent.
+    AgeSnapshots,
+    /// The node has no memory for the old values of this snapshot.
+    EndSnapshot { id: RangeSnapshotId },
     /// The answer to [`Effect::ScanState`](crate::Effect::ScanState).
     Scanned {
         /// The handle of that effect.
@@ -225,11 +239,13 @@ impl Event {
         (!partitions.is_empty()).then(|| Event::NewPrimaries { partitions: Arc::new(partitions) })
     }
 
-    /// The event for this partition's part in a read of a range. Only a check uses `at`.
+    /// The event for this partition's part in a read of a range. `at` is the position from which a check looks, or at which the
+    /// query's snapshot was opened.
     pub fn read_range(handle: RequestHandle, query: RangeQuery, at: Seq) -> Event {
-        match query.purpose {
-            RangePurpose::Check => Event::CheckRange { handle, listed: ListedRange::new(query.range, at) },
-            _ => Event::ReadPage { handle, query },
+        match (query.snapshot, query.purpose) {
+            (Some(id), _) => Event::InSnapshot { handle, id, query: Box::new(query), at },
+            (None, RangePurpose::Check) => Event::CheckRange { handle, listed: ListedRange::new(query.range, at) },
+            (None, _) => Event::ReadPage { handle, query },
         }
     }
 
@@ -242,6 +258,7 @@ impl Event {
             | Event::VouchedRead { handle, .. }
             | Event::ReadKeys { handle, .. }
             | Event::ReadPage { handle, .. }
+            | Event::InSnapshot { handle, .. }
             | Event::CheckRange { handle, .. } => Some(*handle),
             _ => None,
         }

@@ -72,6 +72,7 @@ mod event;
 mod follower;
 mod gathering;
 mod grant_questions;
+mod history;
 mod local_replica;
 mod log;
 mod membership;

@@ -1,29 +1,25 @@
 //! A replica's log in memory.
 //!
 //! The log begins after the *trim point*, the last entry that was trimmed, and has no gaps. Besides it, a bounded
-//! *history* keeps the last trimmed entries for watchers. The protocol does not use the history.
+//! [`History`] keeps trimmed entries for watchers.
 
+use crate::history::{ENTRY_BYTES, History};
 use std::collections::VecDeque;
-use types::{Entry, EntryId, Seq, Term};
+use types::{Entry, EntryId, KeyRange, Seq, Term};
 
 #[derive(Clone, Hash, Debug)]
 pub(crate) struct Log {
     trim: EntryId,
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// The last trimmed entries, up to the trim point.
-    history: VecDeque<Entry>,
-    history_bytes: usize,
+    history: History,
 }
-
-/// Memory that an entry needs in addition to its payload: its place here, and the allocation's own overhead.
-const ENTRY_BYTES: usize = 112;
 
 impl Log {
     /// A log with these entries after the trim point. They must have no gaps.
     pub(crate) fn new(trim: EntryId, entries: Vec<Entry>) -> Log {
         let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
-        Log { trim, entries: entries.into(), bytes, history: VecDeque::new(), history_bytes: 0 }
+        Log { trim, entries: entries.into(), bytes, history: History::after(trim.seq) }
     }
 
     /// The trim point.
@@ -48,7 +44,7 @@ impl Log {
 
     /// The memory of the history.
     pub(crate) fn history_bytes(&self) -> usize {
-        self.history_bytes
+        self.history.bytes()
     }
 
     fn index(&self, seq: Seq) -> Option<usize> {
@@ -115,30 +111,25 @@ impl Log {
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.id.seq <= through) {
             self.bytes -= entry.payload.len();
             self.trim = entry.id;
-            self.history_bytes += entry.payload.len() + ENTRY_BYTES;
-            self.history.push_back(entry);
+            self.history.push(entry);
         }
-        while self.history_bytes > history_bytes_max
-            && let Some(entry) = self.history.pop_front()
-        {
-            self.history_bytes -= entry.payload.len() + ENTRY_BYTES;
-        }
+        self.history.shrink_to(history_bytes_max);
         give_back_memory(&mut self.entries);
-        give_back_memory(&mut self.history);
     }
 
-    /// The oldest entry that is still in memory, including the history.
-    pub(crate) fn oldest(&self) -> Seq {
-        self.history.front().map_or(self.trim.seq.next(), |entry| entry.id.seq)
-    }
-
-    /// The entries after `after` through `through`, including the history. `None` if the first of them is gone.
-    pub(crate) fn following(&self, after: Seq, through: Seq) -> Option<impl Iterator<Item = &Entry>> {
-        let skipped = (after.0 + 1).checked_sub(self.oldest().0)? as usize;
-        let history = self.history.len();
-        let entries = self.history.range(skipped.min(history)..);
-        let rest = self.entries.range(skipped.saturating_sub(history).min(self.entries.len())..);
-        Some(entries.chain(rest).take_while(move |entry| entry.id.seq <= through))
+    /// Entries after `after` through `through`, including the history. Those that don't change the range may be missing.
+    ///
+    /// # Errors
+    /// As [`History::following`].
+    pub(crate) fn following(
+        &self,
+        after: Seq,
+        through: Seq,
+        range: &KeyRange,
+    ) -> Result<impl Iterator<Item = &Entry>, Seq> {
+        let skipped = after.0.saturating_sub(self.trim.seq.0) as usize;
+        let rest = self.entries.range(skipped.min(self.entries.len())..);
+        Ok(self.history.following(after, range)?.chain(rest).take_while(move |entry| entry.id.seq <= through))
     }
 }
 
@@ -153,6 +144,7 @@ fn give_back_memory(queue: &mut VecDeque<Entry>) {
 mod tests {
     use super::*;
     use bytes::Bytes;
+    use types::{Batch, Change, RecordKey};
 
     fn entry(seq: u64, bytes: usize) -> Entry {
         Entry { id: EntryId { term: Term(1), seq: Seq(seq) }, payload: Bytes::from(vec![0; bytes]) }
@@ -173,30 +165,25 @@ mod tests {
         assert_eq!(log.bytes(), 210);
         let removed = log.truncate(Seq(6));
         assert_eq!((removed.len(), log.bytes()), (1, 150));
-        log.trim_to(Seq(2), 0);
+        log.trim_to(Seq(2), usize::MAX);
         assert_eq!((log.bytes(), log.trim().seq), (120, Seq(2)));
-        log.trim_to(Seq(9), 0);
-        assert_eq!((log.bytes(), log.trim().seq, log.oldest()), (0, Seq(5), Seq(6)), "trimmed at most to its end");
+        log.trim_to(Seq(9), usize::MAX);
+        assert_eq!((log.bytes(), log.trim().seq), (0, Seq(5)), "trimmed at most to its end");
     }
 
-    /// Guards against a history that exceeds its limit or does not use it.
+    /// Guards against a watcher that skips or repeats an entry where the history ends and the log begins.
     #[test]
-    fn the_history_keeps_as_many_entries_as_fit() {
-        for (history_bytes_max, oldest) in [
-            (0, 5),
-            (39 + ENTRY_BYTES, 5),
-            (40 + ENTRY_BYTES, 4),
-            (69 + 2 * ENTRY_BYTES, 4),
-            (70 + 2 * ENTRY_BYTES, 3),
-            (usize::MAX, 1),
-        ] {
-            let mut log = filled();
-            log.trim_to(Seq(2), history_bytes_max);
-            log.trim_to(Seq(4), history_bytes_max);
-            assert_eq!(log.oldest(), Seq(oldest), "at most {history_bytes_max}");
-            let followed = log.following(Seq(oldest - 1), Seq(6)).unwrap().map(|entry| entry.id.seq.0);
-            assert_eq!(followed.collect::<Vec<_>>(), (oldest..=6).collect::<Vec<_>>());
-            assert!(oldest == 1 || log.following(Seq(oldest - 2), Seq(6)).is_none());
-        }
+    fn the_log_continues_its_history() {
+        let mut log = Log::new(EntryId::ZERO, Vec::new());
+        let change = Change { key: RecordKey::user("key".into()), value: None };
+        let payload = Batch { changes: vec![change], ..Batch::default() }.encode_shared();
+        (1..=6).for_each(|seq| log.push(Entry { payload: payload.clone(), ..entry(seq, 0) }));
+        let following = |log: &Log, after| -> Result<Vec<u64>, Seq> {
+            Ok(log.following(Seq(after), Seq(5), &KeyRange::default())?.map(|entry| entry.id.seq.0).collect())
+        };
+        log.trim_to(Seq(3), usize::MAX);
+        (0..=6).for_each(|after| assert_eq!(following(&log, after), Ok((after + 1..=5).collect())));
+        log.trim_to(Seq(3), 0);
+        assert_eq!([following(&log, 2), following(&log, 3)], [Err(Seq(4)), Ok(vec![4, 5])]);
     }
 }

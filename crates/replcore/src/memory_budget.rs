@@ -5,7 +5,8 @@
 //!
 //! 1. **History for watchers.** A watcher that needs more of it starts again from the current state.
 //! 2. **The log for replicas that are behind**, longest logs first. Such a replica gets a snapshot.
-//! 3. **New writes.** They are refused as overloaded while the log waits for the state, or remembered requests take up
+//! 3. **Old values for snapshots**, beyond a small reserve. The largest snapshot ends, and its reader is told.
+//! 4. **New writes.** They are refused as overloaded while the log waits for the state, or remembered requests take up
 //!    everything. P28 (request IDs): a request that is forgotten early could take effect twice.
 //!
 //! The other half: a quarter for what clients and peers have in flight, an eighth for the state's cache, and an eighth
@@ -55,6 +56,8 @@ pub struct MemoryUse {
     pub log: usize,
     /// Trimmed entries that are kept for watchers.
     pub history: usize,
+    /// P96 (snapshots of ranges): old values.
+    pub snapshots: usize,
 }
 
 impl MemoryUse {
@@ -63,11 +66,12 @@ impl MemoryUse {
         self.requests = self.requests + after.requests - before.requests;
         self.log = self.log + after.log - before.log;
         self.history = self.history + after.history - before.history;
+        self.snapshots = self.snapshots + after.snapshots - before.snapshots;
     }
 
-    /// What can't be given up.
+    /// What a client or a replica relies on.
     pub fn needed(&self) -> usize {
-        self.requests + self.log
+        self.requests + self.log + self.snapshots
     }
 }
 
@@ -115,6 +119,7 @@ impl MemoryBudget {
             requests_bytes_max: self.replicas(),
             log_bytes_max: small,
             history_bytes_max: usual.history_bytes_max.min(small),
+            old_values_bytes_max: self.snapshots_max(MemoryUse::default()),
             ..usual
         }
     }
@@ -142,7 +147,12 @@ impl MemoryBudget {
     /// How much of the log may stay for replicas that are behind. The rest of the account is for what is written until
     /// the log is trimmed again.
     pub fn log_max(self, used: MemoryUse) -> usize {
-        (self.replicas() / 5 * KEPT).saturating_sub(used.requests)
+        (self.replicas() / 5 * KEPT).saturating_sub(used.requests + used.snapshots)
+    }
+
+    /// How much the old values of all snapshots may take.
+    pub fn snapshots_max(self, used: MemoryUse) -> usize {
+        (self.replicas() / 5 * KEPT).saturating_sub(used.requests).clamp(self.replicas() / 16, self.replicas() / 4)
     }
 
     /// How much may stay for watchers.
@@ -182,7 +192,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     fn used(requests: usize, log: usize) -> MemoryUse {
-        MemoryUse { requests: requests * MIB, log: log * MIB, history: 0 }
+        MemoryUse { requests: requests * MIB, log: log * MIB, ..MemoryUse::default() }
     }
 
     /// Guards against memory that grows with the number of partitions, and against busy partitions that are cut although
@@ -218,6 +228,12 @@ mod tests {
         assert!(BUDGET.log_max(quiet) > 60 * MIB && BUDGET.log_max(busy) > 10 * MIB);
         assert_eq!(BUDGET.log_max(full), 0);
         assert!(BUDGET.requests_max(full, MIB, 256) > 8 * MIB, "there is still room for writes");
+    }
+
+    /// Guards against old values that keep writes out, and against a busy node that can't count its keys.
+    #[test]
+    fn snapshots_give_way_to_writes_but_keep_a_reserve() {
+        assert_eq!([0, 60, 128].map(|requests| BUDGET.snapshots_max(used(requests, 10)) / MIB), [32, 16, 8]);
     }
 
     /// P28 (request IDs). Guards against an account that is overdrawn, and against one busy partition that keeps all

@@ -134,8 +134,14 @@ impl Overlay {
     }
 
     /// The first records of a query, as of the committed entry `at`, that were written after entry `after`. Deleted records are left
-    /// out. Returns one more than fit on a page, if there are more.
-    pub(crate) fn written_between(&mut self, query: &RangeQuery, after: Seq, at: Seq) -> Vec<(Bytes, Record)> {
+    /// out, and so are those that aren't `wanted`. Returns one more than fit on a page, if there are more.
+    pub(crate) fn written_between(
+        &mut self,
+        query: &RangeQuery,
+        after: Seq,
+        at: Seq,
+        wanted: impl Fn(&Bytes) -> bool,
+    ) -> Vec<(Bytes, Record)> {
         let Overlay { records, order, .. } = self;
         let order = order.get_or_insert_with(|| Order { names: records.keys().cloned().collect(), is_used: true });
         order.is_used = true;
@@ -149,6 +155,7 @@ impl Overlay {
             if let Some(Version { seq, value: Some(value) }) = versions.newest_at(at)
                 && *seq > after
                 && query.range.contains(&key.name)
+                && wanted(&key.name)
             {
                 found.push((key.name.clone(), Record { seq: *seq, value: value.clone() }));
                 if found.len() > query.records_max {
@@ -287,7 +294,8 @@ mod tests {
         };
         let query = RangeQuery::new(types::KeyRange::default(), types::RangePurpose::List);
         let first = |overlay: &mut Overlay, at| {
-            let found = overlay.written_between(&RangeQuery { records_max: 1, ..query.clone() }, Seq(0), Seq(at));
+            let found =
+                overlay.written_between(&RangeQuery { records_max: 1, ..query.clone() }, Seq(0), Seq(at), |_| true);
             (found[0].0.clone(), found.len(), overlay.order.as_ref().unwrap().names.len())
         };
         let mut overlay = Overlay::default();

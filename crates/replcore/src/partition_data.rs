@@ -163,6 +163,19 @@ impl PartitionData {
         }
     }
 
+    /// The record as it was before an entry that is not committed yet.
+    pub(crate) fn record_before(
+        &self,
+        key: &RecordKey,
+        seq: Seq,
+        state: &dyn State,
+    ) -> Result<Option<Record>, StateDamaged> {
+        match self.overlay.newest_at(key, seq.before()) {
+            Some(version) => Ok(version.value.clone().map(|value| Record { seq: version.seq, value })),
+            None => state.get(self.generation, key),
+        }
+    }
+
     /// As [`PartitionData::committed_record`], but only the record's version.
     pub(crate) fn committed_version(&self, key: &RecordKey, state: &dyn State) -> Result<Option<Seq>, StateDamaged> {
         match self.overlay.newest_at(key, self.committed) {
@@ -176,20 +189,22 @@ impl PartitionData {
         Page { items: Vec::new(), at: self.committed, boot: self.boot, resume }
     }
 
-    /// The first entry up to `through` that changes a key of a range after it was listed. If the entries since then are not all
-    /// here, the range counts as changed by entry 0.
+    /// The first entry up to `through` that changes a key of a range after it was listed. If such an entry may be gone, the
+    /// range counts as changed by entry 0.
     pub(crate) fn first_change(&self, ranges: &[ListedRange], through: Seq) -> Option<Seq> {
-        let earliest = ranges.iter().map(|listed| listed.at).min()?;
-        let is_known = ranges.iter().all(|listed| listed.at <= through);
-        let Some(mut entries) = is_known.then(|| self.log.following(earliest, through)).flatten() else {
-            return Some(Seq(0));
+        let first_in = |ListedRange { range, at }: &ListedRange| {
+            let entries = self.log.following(*at, through, range).ok().filter(|_| *at <= through);
+            let Some(mut entries) = entries else { return Some(Seq(0)) };
+            let changes_range = |entry: &&Entry| {
+                let batch = Batch::decode(&entry.payload).expect("an entry is decoded before it is appended");
+                batch
+                    .changes
+                    .iter()
+                    .any(|change| change.key.kind == RecordKind::User && range.contains(&change.key.name))
+            };
+            entries.find(changes_range).map(|entry| entry.id.seq)
         };
-        let changes_range = |entry: &&Entry| {
-            let batch = Batch::decode(&entry.payload).expect("an entry is decoded before it is appended");
-            let mut keys = batch.changes.iter().map(|change| &change.key).filter(|key| key.kind == RecordKind::User);
-            keys.any(|key| ranges.iter().any(|listed| listed.at < entry.id.seq && listed.range.contains(&key.name)))
-        };
-        entries.find(changes_range).map(|entry| entry.id.seq)
+        ranges.iter().filter_map(first_in).min()
     }
 
     // ------------------------------------------------------------------------------------------ the state

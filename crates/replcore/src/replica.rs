@@ -31,8 +31,8 @@ use crate::takeover::Takeover;
 use crate::wal_record::{MalformedRecord, Membership, ReplicaMeta};
 use std::collections::BTreeSet;
 use types::{
-    Entry, EntryId, Epoch, ErrorCode, Fence, Generation, NodeId, PartitionId, ProtocolLevel, RecordKey, RequestId, Seq,
-    Stamp, Term,
+    Entry, EntryId, Epoch, ErrorCode, Fence, Generation, NodeId, PartitionId, ProtocolLevel, RangeSnapshotId,
+    RecordKey, RequestId, Seq, Stamp, Term,
 };
 
 /// One partition's replica on one node, from one start of the node to its end.
@@ -471,7 +471,14 @@ impl Replica {
             requests: requests.bytes(),
             log: log.memory_bytes() + overlay.memory_bytes(),
             history: log.history_bytes(),
+            snapshots: self.range_snapshots().map(|(_, bytes)| bytes).sum(),
         }
+    }
+
+    /// P96 (snapshots of ranges): those that are open here, each with the memory that it takes.
+    pub fn range_snapshots(&self) -> impl Iterator<Item = (RangeSnapshotId, usize)> {
+        let primary = if let Role::Primary(primary) = &self.role { Some(primary) } else { None };
+        primary.into_iter().flat_map(|primary| primary.snapshot_sizes())
     }
 
     /// Replaces [`Settings::requests_bytes_max`], so that a driver can divide its memory among partitions.

@@ -23,6 +23,8 @@ pub struct Settings {
     pub log_bytes_max: usize,
     /// Bytes of trimmed entries kept in memory for watchers.
     pub history_bytes_max: usize,
+    /// P96 (snapshots of ranges): bytes of old values that one snapshot may keep. Beyond this, it ends.
+    pub old_values_bytes_max: usize,
     /// Time without an answer before a message is repeated. It doubles with each repetition, up to sixteen times this.
     pub resend_ticks: u32,
     /// Time without new entries before a follower is told in a message of its own what is committed. New entries tell it
@@ -44,6 +46,7 @@ impl Default for Settings {
             chunk_bytes_max: 256 << 10,
             log_bytes_max: 16 << 20,
             history_bytes_max: 256 << 10,
+            old_values_bytes_max: 64 << 20,
             resend_ticks: 5,
             quiet_ticks: 1,
             stuck_ticks: 25,

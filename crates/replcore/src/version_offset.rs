@@ -5,7 +5,7 @@
 use crate::committed_changes::{ChangesError, CommittedChanges};
 use crate::effect::{Answer, KeyVersion};
 use crate::replica::Replica;
-use types::{BootId, Condition, OperationResult, Seq, Transaction, TransactionOperation};
+use types::{BootId, Condition, KeyRange, OperationResult, Seq, Transaction, TransactionOperation};
 
 /// The same for all partitions of a cluster. It is 0 unless a backup was restored there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -72,10 +72,11 @@ impl VersionOffset {
         self,
         replica: &Replica,
         after: Seq,
+        range: &KeyRange,
         bytes_max: usize,
     ) -> Result<CommittedChanges, ChangesError> {
         let after = after.0.checked_sub(self.0).ok_or(ChangesError::Compacted(self.shown(Seq(1))))?;
-        let mut fed = replica.committed_after(Seq(after), bytes_max).map_err(|error| match error {
+        let mut fed = replica.committed_after(Seq(after), range, bytes_max).map_err(|error| match error {
             ChangesError::Compacted(oldest) => ChangesError::Compacted(self.shown(oldest)),
             ChangesError::Beyond(end) => ChangesError::Beyond(self.shown(end)),
             ChangesError::Refused(_) | ChangesError::Diverged(_) => error,

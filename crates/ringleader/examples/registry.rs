@@ -2,7 +2,7 @@
 
 #![allow(clippy::print_stdout, reason = "it is a program")]
 
-use ringleader::{Bytes, Client, Condition, Coordination, Error, Options, WatchEvent, WatchFrom, WatchTarget};
+use ringleader::{Bytes, Client, Condition, Coordination, Error, Found, Options};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,28 +18,17 @@ async fn register(client: &Client, coordination: &Coordination, name: &str, addr
 }
 
 /// Calls `show` with all services whenever they change.
-async fn follow(client: &Client, show: impl Fn(&BTreeMap<Bytes, Bytes>)) -> Result<(), Error> {
+async fn follow(client: &Client, show: impl Fn(&BTreeMap<Bytes, Found>)) -> Result<(), Error> {
+    let mut cache = client.cache(SERVICES).await?;
     loop {
-        let listing = client.list(SERVICES).await?;
-        let mut cache: BTreeMap<_, _> = listing.items.into_iter().map(|item| (item.key, item.value)).collect();
-        let mut watch = client.watch(WatchTarget::Prefix(SERVICES.into()), WatchFrom::After(listing.cursor))?;
-        loop {
-            match watch.next().await {
-                Ok(WatchEvent::Changed { key, value: Some(value), .. }) => drop(cache.insert(key, value)),
-                Ok(WatchEvent::Changed { key, value: None, .. }) => drop(cache.remove(&key)),
-                Ok(_) => {}
-                // It has fallen too far behind, so it lists again.
-                Err(Error::Compacted { .. }) => break,
-                Err(error) => return Err(error),
-            }
-            show(&cache);
-        }
+        cache.read(&show);
+        cache.changed().await?;
     }
 }
 
-fn print(services: &BTreeMap<Bytes, Bytes>) {
-    let text = |(key, address): (&Bytes, &Bytes)| {
-        format!("{}={}", key[SERVICES.len()..].escape_ascii(), address.escape_ascii())
+fn print(services: &BTreeMap<Bytes, Found>) {
+    let text = |(key, address): (&Bytes, &Found)| {
+        format!("{}={}", key[SERVICES.len()..].escape_ascii(), address.value.escape_ascii())
     };
     println!("{}", Vec::from_iter(services.iter().map(text)).join(" "));
 }

@@ -66,7 +66,7 @@
 //!
 //! # Lists, scans and TTLs
 //!
-//! [`Client::list`] shows up to 10,000 keys at one instant. A scan has no limit, but is not a snapshot:
+//! [`Client::list`] shows up to 10,000 keys at one instant, and a scan any number. A [`Snapshot`] gives several reads the same instant:
 //!
 //! ```no_run
 //! # use ringleader::{Client, Error, ScanOptions};
@@ -103,10 +103,10 @@
 pub use bytes::Bytes;
 #[doc(inline)]
 pub use client::{
-    Attempts, BootInstant, Client, Connector, Coordination, Cursor, DeleteOutcome, Error, Found, HeldLock, Leaders,
-    Lease, LeaseStatus, ListOptions, Listing, LockObserver, LockRequest, LockStatus, LogPosition, Options, PutOutcome,
-    Route, Scan, ScanItem, ScanOptions, Sender, Token, Transacted, TransactionBuilder, Ttl, Tx, Watch, WatchEvent,
-    WatchFrom, WatchStatus, WatchTarget, WatchUpdate, Written, json,
+    Attempts, BootInstant, Cache, Client, Connector, Coordination, Cursor, DeleteOutcome, Error, Found, HeldLock,
+    Leaders, Lease, LeaseStatus, ListOptions, Listing, LockObserver, LockRequest, LockStatus, LogPosition, Options,
+    PutOutcome, Route, Scan, ScanItem, ScanOptions, Sender, Snapshot, Token, Transacted, TransactionBuilder, Ttl, Tx,
+    Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate, Written, json,
 };
 pub use tls::{Credentials, CredentialsFile};
 pub use types;

@@ -33,7 +33,7 @@ struct Connected {
 
 impl From<Client> for Store {
     fn from(client: Client) -> Store {
-        let client = client.hiding_namespaces();
+        let client = client.hiding_namespaces().loose();
         Store::new(Connected { client, coordination: OnceCell::new(), reporter: OnceLock::new() })
     }
 }

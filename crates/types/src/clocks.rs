@@ -29,7 +29,7 @@ const KEPT_MS: u64 = 600_000;
 const VOTE_VALID_MS: u64 = 100;
 
 /// What a server knows about the time, in milliseconds since 1970. Usually all three numbers are the same.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Time {
     /// The best guess.
     pub now_ms: u64,

@@ -44,11 +44,13 @@ pub enum ErrorCode {
     /// Too many of the partition's replicas are on disks that are nearly full. Reads and deletes still work. Trying again
     /// only helps after somebody has made room.
     DiskFull = 21,
+    /// The snapshot has ended: a partition has begun a new term, or its node had no memory for the old values. Open another one.
+    SnapshotLost = 22,
 }
 
 impl ErrorCode {
     /// Every code.
-    pub const ALL: [ErrorCode; 16] = [
+    pub const ALL: [ErrorCode; 17] = [
         ErrorCode::Unknown,
         ErrorCode::NotPrimary,
         ErrorCode::Unavailable,
@@ -65,6 +67,7 @@ impl ErrorCode {
         ErrorCode::Internal,
         ErrorCode::Conflict,
         ErrorCode::DiskFull,
+        ErrorCode::SnapshotLost,
     ];
 
     /// The code's number in messages.

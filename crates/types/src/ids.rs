@@ -43,6 +43,10 @@ counter!(
     Seq, "s"
 );
 counter!(
+    /// P96 (snapshots of ranges): a random number, with which a reader names its snapshot in all partitions.
+    RangeSnapshotId, "r"
+);
+counter!(
     /// How many times a node has been started. The count is on disk before the node registers.
     Incarnation, "i"
 );

@@ -78,7 +78,7 @@ pub use expiry::{Expiry, Lifetime};
 pub use grant_question::{GrantAnswer, GrantQuestion};
 pub use ids::{
     BootId, BootNonce, ClusterId, DirectoryKey, Epoch, FencingToken, Generation, Incarnation, LeaseId, NodeId,
-    PartitionId, Seq, Term,
+    PartitionId, RangeSnapshotId, Seq, Term,
 };
 pub use log_mark::LogMark;
 pub use operation::{Configure, Operation};

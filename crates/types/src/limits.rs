@@ -37,6 +37,12 @@ pub const PAGE_BYTES_DEFAULT: usize = 256 << 10;
 pub const RANGE_PARTITIONS_MAX: usize = 256;
 /// An answer about a range takes no more pages once it has this many bytes.
 pub const RANGE_ANSWER_BYTES: usize = 2 << 20;
+/// P97 (pauses): the unit in which a reader limits its pause. It is the tick of a primary.
+pub const PAUSE_TICK: Duration = Duration::from_millis(20);
+/// The longest pause for a snapshot, in ticks.
+pub const PAUSE_TICKS_MAX: u32 = 128;
+/// Most snapshots that are open in one partition.
+pub const RANGE_SNAPSHOTS_MAX: usize = 256;
 /// Most keys in a list.
 pub const LIST_KEYS_MAX: usize = TRANSACTION_KEYS_MAX;
 /// Most bytes in the keys and values of a list.

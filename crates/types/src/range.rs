@@ -1,6 +1,6 @@
 //! Ranges of keys, and reads of a range in several partitions at once.
 
-use crate::ids::{PartitionId, Seq};
+use crate::ids::{PartitionId, RangeSnapshotId, Seq};
 use crate::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
 use crate::namespaces;
 use crate::page::Page;
@@ -66,6 +66,26 @@ impl KeyRange {
         self.hides_namespaces && namespaces::is_hidden(key, &self.prefix)
     }
 
+    /// Whether no key fits between its bounds.
+    pub fn is_empty(&self) -> bool {
+        let (least, beyond) = self.bounds();
+        beyond.is_some_and(|beyond| beyond <= least)
+    }
+
+    /// Whether it is certain that all keys of `part` belong to this range.
+    pub fn covers(&self, part: &KeyRange) -> bool {
+        let ((least, beyond), (part_least, part_beyond)) = (self.bounds(), part.bounds());
+        part.prefix.starts_with(&self.prefix)
+            && least <= part_least
+            && beyond.is_none_or(|beyond| part_beyond.is_some_and(|part_beyond| part_beyond <= beyond))
+            && (self.shows_namespaces() || !part.shows_namespaces())
+    }
+
+    fn shows_namespaces(&self) -> bool {
+        namespaces::are_named_by(&self.prefix)
+            || !self.hides_namespaces && namespaces::ROOT.as_bytes().starts_with(&self.prefix)
+    }
+
     /// The least possible key, and the first one beyond the range. Hidden keys may lie between them.
     pub fn bounds(&self) -> (Bytes, Option<Bytes>) {
         let beyond_prefix = self.prefix.iter().rposition(|byte| *byte != u8::MAX).map(|last| {
@@ -104,6 +124,10 @@ pub enum RangePurpose {
     Count,
     /// P75 (lists): nothing is read. The answer says whether the range has changed since a position.
     Check,
+    /// P96 (snapshots of ranges): the query's snapshot begins. The answer is its position, or says that the range is changing.
+    Open,
+    /// P96 (snapshots of ranges): the reader still needs this part of the snapshot, and no other. An empty range ends the snapshot.
+    Keep,
 }
 
 /// Selects the first or the last records of a range.
@@ -126,6 +150,10 @@ pub struct RangeQuery {
     pub names_only: bool,
     /// Tell which values expire. Only for users' keys.
     pub with_lifetimes: bool,
+    /// P96 (snapshots of ranges): the query is about this snapshot, and not about the present.
+    pub snapshot: Option<RangeSnapshotId>,
+    /// P97 (pauses): only for [`RangePurpose::Open`]. Writes in the range wait until the snapshot's check, for at most so many ticks.
+    pub pause_ticks: u32,
 }
 
 impl RangeQuery {
@@ -140,6 +168,8 @@ impl RangeQuery {
             bytes_max: PAGE_BYTES_DEFAULT,
             names_only: purpose == RangePurpose::Count,
             with_lifetimes: false,
+            snapshot: None,
+            pause_ticks: 0,
         }
     }
 
@@ -151,6 +181,11 @@ impl RangeQuery {
     /// A page with this key, if it exists.
     pub fn of_key(key: Bytes) -> RangeQuery {
         RangeQuery { records_max: 1, ..RangeQuery::new(KeyRange::of_key(key), RangePurpose::Scan) }
+    }
+
+    /// Whether it asks for a page, even an empty one.
+    pub fn is_for_page(&self) -> bool {
+        matches!(self.purpose, RangePurpose::Scan | RangePurpose::List | RangePurpose::Count)
     }
 
     /// [`Ordering::Less`] if `one` comes first in the query's direction.
@@ -189,7 +224,7 @@ pub struct RangePart {
     pub page: Page,
     /// How many records the page covers.
     pub count: u64,
-    /// For a check: the range has changed, or the partition no longer knows.
+    /// For a check: the range has changed, or the partition no longer knows. For an opening: a transaction may change it.
     pub has_changed: bool,
 }
 
@@ -227,6 +262,19 @@ mod tests {
             for key in KEYS.into_iter().filter(|key| !range.hides(key)) {
                 let is_within = *least <= *key && beyond.as_ref().is_none_or(|beyond| *key < **beyond);
                 assert_eq!(range.contains(key), is_within, "{key:?} in {range:?}");
+            }
+        }
+    }
+
+    /// Guards against a page of a snapshot with keys whose old values were never kept.
+    #[test]
+    fn a_range_covers_only_ranges_whose_keys_it_has() {
+        let shown = |range: KeyRange| [KeyRange { hides_namespaces: false, ..range.clone() }, range];
+        let all: Vec<KeyRange> = ranges().step_by(7).flat_map(shown).collect();
+        for whole in &all {
+            assert!(whole.covers(whole) && !(whole.is_empty() && KEYS.iter().any(|key| whole.contains(key))));
+            for part in all.iter().filter(|part| whole.covers(part)) {
+                assert!(KEYS.iter().all(|key| whole.contains(key) || !part.contains(key)), "{part:?} in {whole:?}");
             }
         }
     }

@@ -9,13 +9,15 @@ use crate::v1;
 use std::collections::BTreeSet;
 use types::access::Action;
 use types::limits::{KEY_BYTES_MAX, PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX, RANGE_PARTITIONS_MAX, VALUE_BYTES_MAX};
-use types::{KeyRange, ListedRange, Page, PageItem, PartitionId, RangePart, RangePurpose, RangeQuery, RecordKind, Seq};
+use types::{
+    KeyRange, ListedRange, Page, PageItem, PartitionId, RangePart, RangePurpose, RangeQuery, RangeSnapshotId, Seq,
+};
 
 /// P74 (one request for each node): one query for several partitions. The first one decides where the request goes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RangeRead {
     pub query: RangeQuery,
-    /// Each with the position from which a [check](RangePurpose::Check) looks. Other purposes ignore that.
+    /// Each with the position from which a [check](RangePurpose::Check) looks, or at which the query's snapshot was opened.
     pub partitions: Vec<(PartitionId, Seq)>,
 }
 
@@ -28,7 +30,7 @@ impl RangeRead {
     /// What the read does, as far as permissions are concerned.
     pub(crate) fn action(&self) -> Action<'_> {
         // Empty pages only tell how many changes the partitions have had. Watches begin with them.
-        if self.query.records_max == 0 && self.query.purpose != RangePurpose::Check {
+        if self.query.records_max == 0 && self.query.is_for_page() && self.query.snapshot.is_none() {
             return Action::Look;
         }
         // The bounds only shorten the range.
@@ -40,6 +42,9 @@ impl RangeRead {
         let distinct = || self.partitions.iter().map(|(partition, _)| partition).collect::<BTreeSet<_>>().len();
         if !(1..=RANGE_PARTITIONS_MAX).contains(&count) || distinct() < count {
             return Err(malformed(format!("a read of a range names 1 to {RANGE_PARTITIONS_MAX} different partitions")));
+        }
+        if matches!(self.query.purpose, RangePurpose::Open | RangePurpose::Keep) && self.query.snapshot.is_none() {
+            return Err(malformed("the request is about a snapshot, but names none"));
         }
         check_range(&self.query.range)
     }
@@ -87,11 +92,13 @@ impl TryFrom<v1::ListedRange> for ListedRange {
     }
 }
 
-const PURPOSES: [(RangePurpose, v1::RangePurpose); 4] = [
+const PURPOSES: [(RangePurpose, v1::RangePurpose); 6] = [
     (RangePurpose::Scan, v1::RangePurpose::Scan),
     (RangePurpose::List, v1::RangePurpose::List),
     (RangePurpose::Count, v1::RangePurpose::Count),
     (RangePurpose::Check, v1::RangePurpose::Check),
+    (RangePurpose::Open, v1::RangePurpose::Open),
+    (RangePurpose::Keep, v1::RangePurpose::Keep),
 ];
 
 impl From<RangeRead> for v1::ReadRange {
@@ -107,6 +114,8 @@ impl From<RangeRead> for v1::ReadRange {
             bytes_max: query.bytes_max as u32,
             keys_only: query.names_only,
             with_lifetimes: query.with_lifetimes,
+            snapshot: query.snapshot.unwrap_or_default().0,
+            pause_ticks: query.pause_ticks,
         }
     }
 }
@@ -121,6 +130,8 @@ impl TryFrom<v1::ReadRange> for RangeRead {
         (query.records_max, query.bytes_max) = page_limits(read.records_max, read.bytes_max);
         (query.descending, query.with_lifetimes) = (read.descending, read.with_lifetimes);
         query.names_only |= read.keys_only;
+        query.snapshot = (read.snapshot != 0).then_some(RangeSnapshotId(read.snapshot));
+        query.pause_ticks = read.pause_ticks;
         let partitions = read.partitions.into_iter().map(|it| (PartitionId(it.partition), Seq(it.at))).collect();
         Ok(RangeRead { query, partitions })
     }
@@ -130,14 +141,11 @@ impl From<v1::Scan> for RangeRead {
     fn from(scan: v1::Scan) -> Self {
         let (records_max, bytes_max) = page_limits(scan.records_max, scan.bytes_max);
         let query = RangeQuery {
-            kind: RecordKind::User,
-            range: KeyRange::of_prefix(scan.prefix).after(&scan.after),
-            purpose: RangePurpose::Scan,
-            descending: false,
             records_max,
             bytes_max,
             names_only: scan.keys_only,
             with_lifetimes: scan.with_lifetimes,
+            ..RangeQuery::new(KeyRange::of_prefix(scan.prefix).after(&scan.after), RangePurpose::Scan)
         };
         RangeRead::of_partition(PartitionId(scan.partition), query)
     }
@@ -211,6 +219,14 @@ mod tests {
             assert_eq!(scan(prefix, after, 9).action(), Action::Read(prefix.as_bytes()), "after {after:?}");
         }
         assert_eq!(scan("", "", 0).action(), Action::Look);
+    }
+
+    /// Guards against a user who pauses the writes of keys that she may not read.
+    #[test]
+    fn only_a_reader_may_open_a_snapshot() {
+        let mut read = scan("app/", "", 0);
+        (read.query.purpose, read.query.snapshot) = (RangePurpose::Open, Some(RangeSnapshotId(1)));
+        assert_eq!(read.action(), Action::Read(b"app/"));
     }
 
     /// Guards against a page that repeats the last key of the previous page, or skips the key after it.

@@ -31,7 +31,8 @@ pub fn ttl(ttl: Ttl) -> Value {
     }
 }
 
-/// What a watch reports. `event` is one of `watching`, `present`, `set`, `deleted` and `restarted`.
+/// What a watch reports. `event` is one of `watching`, `present`, `set`, `deleted` and `restarted`. A change has `more` unless it
+/// ends its transaction.
 pub fn watch_event(event: &WatchEvent) -> Value {
     let (name, key, value, version) = match event {
         WatchEvent::Watching => return json!({ "event": "watching" }),
@@ -43,6 +44,9 @@ pub fn watch_event(event: &WatchEvent) -> Value {
     let mut object = json!({ "event": name, "key": from_bytes(key), "version": version.0 });
     if let Some(value) = value {
         object["value"] = from_bytes(value);
+    }
+    if let WatchEvent::Changed { more: true, .. } = event {
+        object["more"] = true.into();
     }
     object
 }

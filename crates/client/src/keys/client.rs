@@ -44,6 +44,8 @@ const COUNTS_MAX: Duration = Duration::from_secs(1);
 pub struct Client {
     inner: Arc<Inner>,
     pub(crate) hides_namespaces: bool,
+    /// See [`Client::loose`].
+    pub(crate) is_loose: bool,
     /// See [`Client::with_fence`].
     pub(crate) fence: Option<Arc<Fence>>,
     /// A [`Tx`](crate::Tx) reads through it, so it works inside the transaction's function.
@@ -103,6 +105,7 @@ impl Client {
         Ok(Client {
             inner: Arc::new(inner),
             hides_namespaces: false,
+            is_loose: false,
             fence: None,
             belongs_to_tx: false,
             limit: TimeLimit::EachRequest,
@@ -116,9 +119,21 @@ impl Client {
         Client { hides_namespaces: true, ..self }
     }
 
+    /// A client whose scans, counts and initial values of watches show no single instant. They survive failovers, and never pause
+    /// writers. They have each key that exists throughout, but may show half of a transaction.
+    #[must_use]
+    pub fn loose(self) -> Client {
+        Client { is_loose: true, ..self }
+    }
+
     /// For a call of several requests, which must end within one timeout.
     pub(crate) fn with_one_deadline(&self) -> Client {
         Client { limit: TimeLimit::Since(Instant::now()), ..self.clone() }
+    }
+
+    /// For something that outlasts the call that has made it.
+    pub(crate) fn without_deadline(&self) -> Client {
+        Client { limit: TimeLimit::EachRequest, fence: None, ..self.clone() }
     }
 
     /// For reads that go on as long as any of them is answered. They may outlast a lock, so they have no fence.

@@ -4,9 +4,9 @@
 use crate::error::Error;
 use crate::keys::pager::{PageSize, Pager};
 use crate::keys::ranges::RangeReader;
+use crate::keys::snapshot::Positions;
 use crate::keys::watch::LogPosition;
 use bytes::Bytes;
-use std::collections::BTreeMap;
 use types::{PageItem, PartitionId, RangePart, RangeQuery};
 
 /// What the first pages of all partitions may have together.
@@ -22,7 +22,7 @@ pub(super) struct FirstKeys {
     pub(super) items: Vec<PageItem>,
     pub(super) bytes: usize,
     /// Where each partition was when its first page was read.
-    pub(super) positions: BTreeMap<PartitionId, LogPosition>,
+    pub(super) positions: Positions,
     pub(super) pages_read: usize,
 }
 
@@ -51,7 +51,7 @@ impl FirstKeys {
     }
 
     fn new(wanted: usize, bytes_max: usize) -> FirstKeys {
-        FirstKeys { wanted, bytes_max, items: Vec::new(), bytes: 0, positions: BTreeMap::new(), pages_read: 0 }
+        FirstKeys { wanted, bytes_max, items: Vec::new(), bytes: 0, positions: Positions::new(), pages_read: 0 }
     }
 
     fn merge(&mut self, parts: Vec<RangePart>, query: &RangeQuery) {
@@ -76,7 +76,7 @@ impl FirstKeys {
         }
     }
 
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.items.len() == self.wanted || self.bytes > self.bytes_max
     }
 

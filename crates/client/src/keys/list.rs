@@ -2,13 +2,12 @@
 //!
 //! One page of one partition shows one instant already. Anything else takes two rounds. The first reads the keys. The second begins
 //! when the first has ended, and asks each partition whether the range has changed since it was first read. If none has, the keys
-//! are those of the instant between the rounds. Otherwise the client begins again.
+//! are those of the instant between the rounds. Otherwise the client tries once more, and then reads in a snapshot.
 
 use crate::error::Error;
 use crate::keys::client::Client;
 use crate::keys::first_keys::FirstKeys;
-use crate::keys::pager::Pager;
-use crate::keys::ranges::RangeReader;
+use crate::keys::ranges::{Instants, RangeReader};
 use crate::keys::scan::ScanItem;
 use crate::keys::watch::{Cursor, WatchTarget};
 use bytes::Bytes;
@@ -21,6 +20,8 @@ use wire::Backoff;
 
 /// How many long values are read at a time.
 const LONG_VALUES_AT_ONCE: usize = 16;
+/// A list that has found its keys changed so often opens a snapshot.
+const ATTEMPTS_WITHOUT_SNAPSHOT: u64 = 2;
 /// The pauses after the keys have changed. The client sleeps for a random part of each.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
@@ -107,62 +108,102 @@ pub(crate) fn deciding_range(query: &RangeQuery, last: Option<&Bytes>, is_limit_
 impl Client {
     /// The keys of a range as they were at one instant. Linearizable. A prefix alone will do as the argument.
     ///
-    /// If the prefix contains a hash tag, a list of up to 4,096 keys and 1 MiB takes one request, however busy the keys are.
-    /// Otherwise it takes two requests to each node, and a moment in which none of its keys changes.
+    /// If the prefix contains a hash tag, a list of up to 4,096 keys and 1 MiB takes one request. Otherwise it takes two requests to each
+    /// node, and a [snapshot](Client::snapshot) if its keys keep changing.
     ///
     /// # Errors
-    /// As [`Client::get`]; [`Error::Invalid`] beyond 10,000 keys or 8 MiB; [`Error::NotDone`] with
-    /// [`ErrorCode::Conflict`] if the keys never rest.
+    /// As [`Client::get`]; [`Error::Invalid`] beyond 10,000 keys or 8 MiB.
     pub async fn list(&self, options: impl Into<ListOptions>) -> Result<Listing, Error> {
         self.check_outside_function()?;
-        self.with_one_deadline().range_reader().list(&options.into(), self.timeout()).await
+        self.with_one_deadline().range_reader().list(&options.into()).await
     }
 }
 
 impl RangeReader {
-    /// As [`Client::list`]. It stops trying in time to answer within `timeout`.
+    /// As [`Client::list`].
     ///
     /// # Errors
-    /// As [`Client::list`].
-    pub async fn list(&self, options: &ListOptions, timeout: Duration) -> Result<Listing, Error> {
+    /// As there.
+    pub async fn list(&self, options: &ListOptions) -> Result<Listing, Error> {
         let query = options.query(self.hides_namespaces);
         // One key more than a list may have shows that the range is too large.
         let wanted = options.limit.unwrap_or(usize::MAX).min(LIST_KEYS_MAX + 1);
+        let keys = self.first_keys_at_one_instant(&query, wanted, LIST_BYTES_MAX).await?;
+        let mut cursor = Cursor::new(self.source.view().cluster, &WatchTarget::Prefix(query.range.prefix));
+        cursor.extend(keys.positions);
+        Ok(Listing { items: keys.items.into_iter().map(ScanItem::of).collect(), cursor })
+    }
+
+    /// As [`FirstKeys::read`].
+    pub(super) async fn first_keys_at_one_instant(
+        &self,
+        query: &RangeQuery,
+        wanted: usize,
+        bytes_max: usize,
+    ) -> Result<FirstKeys, Error> {
         let began = Instant::now();
         let mut backoff = BACKOFF;
         let mut attempts = 0;
         loop {
             let attempt_began = Instant::now();
-            if let Some(listing) = Box::pin(self.try_list(&query, wanted)).await? {
-                return Ok(listing);
+            if let Some(keys) = Box::pin(self.try_first_keys(query, wanted, bytes_max)).await? {
+                return Ok(keys);
             }
             attempts += 1;
+            if attempts >= ATTEMPTS_WITHOUT_SNAPSHOT && self.has_snapshots() {
+                return self.restarting(|| self.first_keys_in_snapshot(query, wanted, bytes_max)).await;
+            }
             // An attempt that the timeout cuts short would blame a node.
             let pause = backoff.next_pause();
             let next_attempt_max = 4 * attempt_began.elapsed();
-            if began.elapsed() + pause + next_attempt_max >= timeout.mul_f64(0.95) {
+            if !self.has_snapshots()
+                && began.elapsed() + pause + next_attempt_max >= self.source.timeout().mul_f64(0.95)
+            {
                 return Err(never_at_rest(attempts));
             }
             tokio::time::sleep(pause.mul_f64(self.source.random())).await;
         }
     }
 
+    async fn first_keys_in_snapshot(
+        &self,
+        query: &RangeQuery,
+        wanted: usize,
+        bytes_max: usize,
+    ) -> Result<FirstKeys, Error> {
+        let opened = self.open_snapshot(&query.range).await?;
+        let keys = self.in_snapshot(&opened.location).try_first_keys(query, wanted, bytes_max).await;
+        opened.registration.close().await;
+        keys?.ok_or_else(|| Error::NotDone {
+            code: ErrorCode::SnapshotLost,
+            message: "a snapshot lacks a key of its own page".to_owned(),
+        })
+    }
+
     /// `None` if the keys have changed.
-    async fn try_list(&self, query: &RangeQuery, wanted: usize) -> Result<Option<Listing>, Error> {
-        let mut keys = FirstKeys::read(self, query.clone(), wanted, LIST_BYTES_MAX).await?;
-        if keys.items.len() > LIST_KEYS_MAX || keys.bytes > LIST_BYTES_MAX {
+    async fn try_first_keys(
+        &self,
+        query: &RangeQuery,
+        wanted: usize,
+        bytes_max: usize,
+    ) -> Result<Option<FirstKeys>, Error> {
+        let mut keys = FirstKeys::read(self, query.clone(), wanted, bytes_max).await?;
+        // Other readers take as many keys as fit.
+        if query.purpose == RangePurpose::List && (keys.items.len() > LIST_KEYS_MAX || keys.bytes > LIST_BYTES_MAX) {
             return Err(too_large());
         }
         if !query.names_only && !self.add_long_values(&mut keys).await? {
             return Ok(None);
         }
         let needs_second_round = keys.pages_read > 1 && wanted > 0;
-        if needs_second_round && self.has_changed(query, &keys, wanted).await? {
+        let range = deciding_range(query, keys.items.last().map(|item| &item.name), keys.is_full());
+        if needs_second_round
+            && self.instant != Instants::Given
+            && self.has_changed(range, &keys.positions, None).await?
+        {
             return Ok(None);
         }
-        let mut cursor = Cursor::new(self.source.view().cluster, &WatchTarget::Prefix(query.range.prefix.clone()));
-        cursor.extend(keys.positions);
-        Ok(Some(Listing { items: keys.items.into_iter().map(ScanItem::of).collect(), cursor }))
+        Ok(Some(keys))
     }
 
     /// Reads the values that did not fit into their pages. Returns false if one of them has changed.
@@ -180,15 +221,6 @@ impl RangeReader {
         }
         Ok(true)
     }
-
-    /// The second round: whether a partition has changed the deciding keys since its first page.
-    async fn has_changed(&self, query: &RangeQuery, keys: &FirstKeys, wanted: usize) -> Result<bool, Error> {
-        let last = keys.items.last().map(|item| &item.name);
-        let range = deciding_range(query, last, keys.items.len() == wanted);
-        let positions = keys.positions.iter().map(|(partition, position)| (*partition, position.seq));
-        let mut pager = Pager::checking(self, range, positions);
-        Ok(pager.round().await?.iter().any(|check| check.has_changed))
-    }
 }
 
 fn too_large() -> Error {
@@ -198,6 +230,7 @@ fn too_large() -> Error {
     ))
 }
 
+/// Only while nodes of 0.7 run.
 fn never_at_rest(attempts: u64) -> Error {
     let message = format!(
         "the keys have changed during each of {attempts} attempts to list them; list fewer, give them one hash tag, or use scan"

@@ -1,6 +1,7 @@
 //! Reads, writes, transactions, lists, scans and watches. Begin with [`client`]; [`retry`] decides what the caller is told.
 
 mod answer;
+pub(crate) mod cache;
 pub(crate) mod client;
 mod connecting;
 mod fences;
@@ -17,6 +18,7 @@ mod request_clock;
 pub(crate) mod retry;
 pub(crate) mod scan;
 pub(crate) mod scratch;
+pub(crate) mod snapshot;
 mod time_limit;
 pub(crate) mod transaction;
 pub(crate) mod ttls;

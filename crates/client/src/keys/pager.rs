@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use types::limits::RANGE_PARTITIONS_MAX;
-use types::{ErrorCode, KeyRange, PartitionId, RangePart, RangePurpose, RangeQuery, Seq};
+use types::{ErrorCode, PartitionId, RangePart, RangePurpose, RangeQuery, Seq};
 use wire::ranges::RangeRead;
 
 /// How many requests are under way at a time, unless there are more nodes. A node reads one page after the other, and the last one
@@ -69,15 +69,14 @@ impl Pager {
         pager
     }
 
-    /// P75 (lists): asks each partition whether the range has changed since a position.
-    pub(super) fn checking(
+    /// Sends each partition a query that reads no page, with a position.
+    pub(super) fn asking(
         reader: &RangeReader,
-        range: KeyRange,
+        query: &RangeQuery,
         positions: impl IntoIterator<Item = (PartitionId, Seq)>,
     ) -> Pager {
-        let query = RangeQuery::new(range, RangePurpose::Check);
         let mut pager = Pager::without_requests(reader, query.clone());
-        pager.ask_primaries(&query, positions);
+        pager.ask_primaries(query, positions);
         pager
     }
 
@@ -90,6 +89,11 @@ impl Pager {
             running: JoinSet::new(),
             unfinished: BTreeMap::new(),
         }
+    }
+
+    /// Reads the later pages through this reader.
+    pub(super) fn continue_with(&mut self, reader: &RangeReader) {
+        self.source = reader.source.clone();
     }
 
     pub(super) fn query(&self) -> &RangeQuery {
@@ -155,10 +159,15 @@ impl Pager {
     /// If a request has failed. The next call repeats it.
     pub async fn next_of_all(&mut self) -> Result<Option<Vec<RangePart>>, Error> {
         let parts = self.next().await?;
-        for part in parts.iter().flatten() {
+        self.read_on_after(parts.as_deref().unwrap_or_default());
+        Ok(parts)
+    }
+
+    /// Asks for the full pages that follow these.
+    pub(super) fn read_on_after(&mut self, parts: &[RangePart]) {
+        for part in parts {
             self.read_on(part.partition, self.query.records_max);
         }
-        Ok(parts)
     }
 
     /// Queues one request for each primary, or several if it has very many of the partitions.

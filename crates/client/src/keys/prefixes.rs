@@ -1,4 +1,4 @@
-//! Names, counts and deletes the keys with a prefix. None of this happens at one instant.
+//! Names, counts and deletes the keys with a prefix.
 
 use crate::error::Error;
 use crate::keys::client::Client;
@@ -6,6 +6,7 @@ use crate::keys::first_keys::FirstKeys;
 use crate::keys::outcome::Transacted;
 use crate::keys::pager::{PageSize, Pager};
 use crate::keys::ranges::RangeReader;
+use crate::keys::snapshot::Paging;
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, TryFutureExt};
@@ -28,16 +29,56 @@ fn names_in(range: KeyRange) -> RangeQuery {
     RangeQuery { names_only: true, bytes_max: NAMES_PAGE_BYTES, ..RangeQuery::new(range, RangePurpose::Scan) }
 }
 
+fn first_page_of_names(partitions: usize) -> PageSize {
+    PageSize { records: PAGE_RECORDS_MAX, bytes: RANGE_ANSWER_BYTES / partitions.min(NAMES_PARTITIONS) }
+}
+
 impl RangeReader {
-    /// Pages through the names of the keys with a prefix: in one partition, or in all that can have such keys.
+    /// Pages through the names of the keys with a prefix: in one partition, or in all that can have such keys. Each page has an instant
+    /// of its own.
     pub fn names(&self, prefix: Bytes, only: Option<PartitionId>) -> Pager {
         let query = names_in(self.range_of(prefix));
         let partitions = only.map_or_else(|| self.partitions_of(&query.range), |only| vec![only]);
-        let bytes = RANGE_ANSWER_BYTES / partitions.len().min(NAMES_PARTITIONS);
-        Pager::new(self, query, &partitions, PageSize { records: PAGE_RECORDS_MAX, bytes })
+        Pager::new(self, query, &partitions, first_page_of_names(partitions.len()))
     }
 
-    /// The first names with a prefix that follow `after`, in byte order, and whether there are more. `bytes_max` must have room for
+    /// What `choose` makes of the names with a prefix, all of one instant and in no particular order. `None` if their `weight` comes
+    /// to more than `weight_max`.
+    ///
+    /// # Errors
+    /// If a request fails.
+    pub async fn chosen_names(
+        &self,
+        prefix: Bytes,
+        choose: impl Fn(&Bytes) -> Option<Bytes>,
+        weight: impl Fn(&Bytes) -> usize,
+        weight_max: usize,
+    ) -> Result<Option<Vec<Bytes>>, Error> {
+        let query = names_in(self.range_of(prefix));
+        let size = first_page_of_names(self.partitions_of(&query.range).len());
+        self.restarting(|| async {
+            let mut paging = Paging::begin(self, &query, size, usize::MAX).await?;
+            let (mut chosen, mut sum) = (Vec::new(), 0);
+            while let Some(parts) = paging.next_of_all().await? {
+                for part in parts.into_iter().filter(|part| !part.page.items.is_empty()) {
+                    for name in part.page.items.iter().filter_map(|item| choose(&item.name)) {
+                        sum += weight(&name);
+                        // A copy, because a name keeps the whole message that it arrived in.
+                        chosen.push(Bytes::copy_from_slice(&name));
+                    }
+                    if sum > weight_max {
+                        return Ok(None);
+                    }
+                    // The choice can be slow, and this thread may also serve partitions.
+                    tokio::task::yield_now().await;
+                }
+            }
+            Ok(Some(chosen))
+        })
+        .await
+    }
+
+    /// The first names with a prefix that follow `after`, in byte order and at one instant, and whether there are more. `bytes_max` must have room for
     /// any one key.
     ///
     /// # Errors
@@ -51,7 +92,11 @@ impl RangeReader {
     ) -> Result<(Vec<Bytes>, bool), Error> {
         let query = names_in(self.range_of(prefix).after(after));
         // One more key tells whether there are more.
-        Ok(FirstKeys::read(self, query, limit + 1, bytes_max).await?.into_names())
+        let keys = match self.seeks_one_instant() {
+            true => self.first_keys_at_one_instant(&query, limit + 1, bytes_max).await?,
+            false => FirstKeys::read(self, query, limit + 1, bytes_max).await?,
+        };
+        Ok(keys.into_names())
     }
 
     /// As [`Client::count`].
@@ -62,14 +107,17 @@ impl RangeReader {
         // The keys stay at the node, so their bytes don't matter.
         let query =
             RangeQuery { bytes_max: VALUE_BYTES_MAX, ..RangeQuery::new(self.range_of(prefix), RangePurpose::Count) };
-        let partitions = self.partitions_of(&query.range);
-        let first_size = PageSize::share_of(COUNT_FIRST_RECORDS, usize::MAX, partitions.len());
-        let mut pager = Pager::new(self, query, &partitions, first_size);
-        let mut count = 0;
-        while let Some(parts) = pager.next_of_all().await? {
-            count += parts.iter().map(|part| part.count).sum::<u64>();
-        }
-        Ok(count)
+        let size = PageSize::share_of(COUNT_FIRST_RECORDS, usize::MAX, self.partitions_of(&query.range).len());
+        self.restarting(|| async {
+            let mut paging = Paging::begin(self, &query, size, usize::MAX).await?;
+            let mut count = 0;
+            while let Some(parts) = paging.next_of_all().await? {
+                count += parts.iter().map(|part| part.count).sum::<u64>();
+            }
+            paging.close().await;
+            Ok(count)
+        })
+        .await
     }
 
     /// As [`Client::delete_prefix`]. `transact` executes a transaction in one partition, and returns the results of its steps.
@@ -198,7 +246,7 @@ impl DeleteProgress {
 }
 
 impl Client {
-    /// How many keys begin with `prefix`.
+    /// How many keys begin with `prefix`, at one instant between the call and the answer.
     ///
     /// # Errors
     /// As [`Client::get`].

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Each of them is a [`RangeQuery`] that the [pager](crate::keys::pager) takes to all partitions of the range. They differ in which
-//! pages they ask for next, and in what they make of the pages.
+//! pages they ask for next, and in what they make of the pages. A [snapshot](crate::keys::snapshot) is a source too, so they all work
+//! in one.
 
 use crate::error::Error;
 use crate::keys::answer::Answer;
@@ -17,7 +18,8 @@ use crate::keys::outcome::Found;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use types::{ErrorCode, KeyRange, Page, PageItem, PartitionId, RangePart, RangeQuery, View};
+use std::time::Duration;
+use types::{ErrorCode, KeyRange, Page, PageItem, PartitionId, ProtocolLevel, RangePart, RangeQuery, View};
 use wire::ranges::{RangeRead, check_range};
 use wire::requests::ClientOperation;
 
@@ -32,6 +34,9 @@ pub trait Source: Send + Sync {
     /// As [`Client::get`].
     fn read_key(&self, key: Bytes) -> BoxFuture<'_, Result<Option<Found>, Error>>;
 
+    /// For how long a call may start again.
+    fn timeout(&self) -> Duration;
+
     /// A number from 0 to 1, for the length of a pause.
     fn random(&self) -> f64;
 }
@@ -41,18 +46,40 @@ pub trait Source: Send + Sync {
 pub struct RangeReader {
     pub(super) source: Arc<dyn Source>,
     pub(super) hides_namespaces: bool,
+    pub(super) instant: Instants,
+}
+
+/// Whether the pages of one call show the same instant.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Instants {
+    /// The reader sees to it.
+    One,
+    /// Only for lists.
+    Loose,
+    /// The source is a snapshot, so all pages do.
+    Given,
 }
 
 impl RangeReader {
     /// A reader that shows all keys.
     pub fn new(source: impl Source + 'static) -> RangeReader {
-        RangeReader { source: Arc::new(source), hides_namespaces: false }
+        RangeReader { source: Arc::new(source), hides_namespaces: false, instant: Instants::One }
     }
 
     /// As [`Client::hiding_namespaces`].
     #[must_use]
     pub fn hiding_namespaces(self) -> RangeReader {
         RangeReader { hides_namespaces: true, ..self }
+    }
+
+    /// Whether all nodes know snapshots.
+    pub(super) fn has_snapshots(&self) -> bool {
+        self.source.view().level >= ProtocolLevel::V0_8
+    }
+
+    /// Whether a scan or a count has to find its instant.
+    pub(super) fn seeks_one_instant(&self) -> bool {
+        self.instant == Instants::One && self.has_snapshots()
     }
 
     /// The keys with a prefix, as this reader sees them.
@@ -87,7 +114,8 @@ pub(super) fn no_partition_answered() -> Error {
 
 impl Client {
     pub(super) fn range_reader(&self) -> RangeReader {
-        RangeReader { source: Arc::new(self.clone()), hides_namespaces: self.hides_namespaces }
+        let instant = if self.is_loose { Instants::Loose } else { Instants::One };
+        RangeReader { source: Arc::new(self.clone()), hides_namespaces: self.hides_namespaces, instant }
     }
 }
 
@@ -108,6 +136,10 @@ impl Source for Client {
 
     fn read_key(&self, key: Bytes) -> BoxFuture<'_, Result<Option<Found>, Error>> {
         Box::pin(self.get(key))
+    }
+
+    fn timeout(&self) -> Duration {
+        Client::timeout(self)
     }
 
     fn random(&self) -> f64 {

@@ -1,13 +1,11 @@
 //! Scans: all keys, or those with a prefix, in byte order.
 //!
 //! Keys are hashed to partitions, so every partition has keys from the whole range. The client reads each partition in
-//! pages and merges them. A page comes from the partition's primary, with the same retries as any request, so a
-//! partition that moves meanwhile costs no more than a retry. The first pages take one request for each node, and a short scan
-//! needs no others.
+//! pages and merges them. The first pages take one request for each node, and a short scan needs no others.
 //!
-//! A scan includes every key that was acknowledged before it began and not deleted since. Changes made during the scan
-//! may be included or not. Each page is consistent, but the whole result is not a snapshot of the cluster.
-//! [`Client::list`] is one.
+//! All pages show [one instant](crate::keys::snapshot::Paging). A long scan has a snapshot for that, and tells the primaries how far it
+//! has come, so that they keep no old values for the keys behind it. A [loose](Client::loose) scan has none, so a partition that moves
+//! costs it no more than a retry.
 //!
 //! # Memory
 //!
@@ -21,11 +19,14 @@
 
 use crate::error::Error;
 use crate::keys::client::Client;
-use crate::keys::pager::{PageSize, Pager};
+use crate::keys::pager::PageSize;
 use crate::keys::ranges::RangeReader;
+use crate::keys::snapshot::{Paging, Positions, Registration, Restarts};
+use crate::keys::watch::LogPosition;
 use bytes::Bytes;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
+use std::sync::Arc;
 use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX, VALUE_BYTES_MAX};
 use types::{ErrorCode, Lifetime, PageItem, PartitionId, RangePart, RangePurpose, RangeQuery, Seq};
 
@@ -33,6 +34,9 @@ use types::{ErrorCode, Lifetime, PageItem, PartitionId, RangePart, RangePurpose,
 /// and later ones grow.
 const FIRST_RECORDS: usize = 512;
 const PAGE_GROWTH: usize = 8;
+/// A scan notes how far it has come after about this many bytes. Each key counts as many as its old value would take at a node.
+const PROGRESS_BYTES: usize = 32 << 10;
+const OLD_VALUE_BYTES: usize = 192;
 /// The nodes look up each lifetime, which delays other requests.
 pub(crate) const PAGE_RECORDS_WITH_LIFETIMES: usize = 256;
 
@@ -90,23 +94,40 @@ impl ScanItem {
 pub struct Scan {
     client: Client,
     reader: RangeReader,
-    merge: Merge,
+    query: RangeQuery,
+    first_size: PageSize,
+    /// `None` until the first pages are requested.
+    merge: Option<Merge>,
+    /// `None` once a key is handed out.
+    restarts: Option<Restarts>,
     /// How many more keys the limit allows.
     keys_left: u64,
     /// The next item; its value may still have to be fetched.
     next: Option<PageItem>,
+    /// Keeps the program's snapshot open.
+    _snapshot: Option<Arc<Registration>>,
 }
 
 impl Client {
-    /// Scans all keys with a prefix, in byte order. It is no snapshot: see [`Client::list`]. Nothing is requested before the first [`Scan::next`].
+    /// Scans all keys with a prefix, in byte order, as they were at one instant during the first [`Scan::next`]. For a walk that must
+    /// survive failovers, use a [loose](Client::loose) client.
     pub fn scan(&self, options: ScanOptions) -> Scan {
-        let reader = self.while_progressing().range_reader();
-        let range = reader.range_of(options.prefix).after(&options.after);
-        let partitions = reader.partitions_of(&range);
+        Scan::new(self, self.while_progressing().range_reader(), options, None)
+    }
+}
 
+impl Scan {
+    pub(super) fn new(
+        client: &Client,
+        reader: RangeReader,
+        options: ScanOptions,
+        snapshot: Option<Arc<Registration>>,
+    ) -> Scan {
+        let range = reader.range_of(options.prefix).after(&options.after);
+        let partitions = reader.partitions_of(&range).len();
         let keys_left = options.limit.unwrap_or(u64::MAX);
         let limit = usize::try_from(keys_left).unwrap_or(usize::MAX);
-        let first_size = PageSize::share_of(limit.min(FIRST_RECORDS), options.memory_bytes_max / 2, partitions.len());
+        let first_size = PageSize::share_of(limit.min(FIRST_RECORDS), options.memory_bytes_max / 2, partitions);
         let page_records = if options.with_lifetimes { PAGE_RECORDS_WITH_LIFETIMES } else { PAGE_RECORDS_MAX };
         let query = RangeQuery {
             records_max: limit.min(page_records),
@@ -115,65 +136,107 @@ impl Client {
             with_lifetimes: options.with_lifetimes,
             ..RangeQuery::new(range, RangePurpose::Scan)
         };
-
-        let pager = Pager::new(&reader, query, &partitions, first_size);
-        let merge = Merge::new(pager, &partitions, first_size.records);
-        Scan { client: self.clone(), reader, merge, keys_left, next: None }
+        let (client, restarts) = (client.clone(), Some(Restarts::new(&reader)));
+        Scan { client, reader, query, first_size, merge: None, restarts, keys_left, next: None, _snapshot: snapshot }
     }
-}
 
-impl Scan {
     /// The next key, or `None` after the last one.
     ///
     /// # Errors
-    /// As [`Client::get`]. Calling `next` again continues the scan and repeats the failed request.
+    /// As [`Client::get`]. Calling `next` again continues the scan and repeats the failed request. But [`ErrorCode::SnapshotLost`] is
+    /// final: a partition has failed over or moved since the first key, or its node had no memory for old values.
     pub async fn next(&mut self) -> Result<Option<ScanItem>, Error> {
         self.client.check_outside_function()?;
+        loop {
+            match (self.try_next().await, &mut self.restarts) {
+                (Ok(Some(item)), _) => {
+                    self.restarts = None;
+                    return Ok(Some(item));
+                }
+                (Ok(None), _) => break,
+                (Err(error), None) => return Err(error),
+                (Err(error), Some(restarts)) => restarts.after(error).await?,
+            }
+            (self.merge, self.next) = (None, None);
+        }
+        if let Some(merge) = &self.merge {
+            merge.paging.close().await;
+        }
+        Ok(None)
+    }
+
+    /// Where each partition was at its first page.
+    pub(super) fn positions(&self) -> Positions {
+        self.merge
+            .iter()
+            .flat_map(|merge| &merge.queues)
+            .filter_map(|queue| Some((queue.partition, queue.position?)))
+            .collect()
+    }
+
+    async fn try_next(&mut self) -> Result<Option<ScanItem>, Error> {
         while self.keys_left > 0 {
+            let merge = match &mut self.merge {
+                Some(merge) => merge,
+                None => {
+                    let limit = usize::try_from(self.keys_left).unwrap_or(usize::MAX);
+                    let paging = Box::pin(Paging::begin(&self.reader, &self.query, self.first_size, limit)).await?;
+                    self.merge.insert(Merge::new(paging, self.first_size.records))
+                }
+            };
             if self.next.is_none() {
-                self.next = self.merge.next().await?;
+                self.next = merge.next().await?;
             }
             let Some(item) = self.next.clone() else { break };
-            let item = self.with_value(item).await?;
+            let item = with_value(&merge.paging.reader, &self.query, item).await?;
             self.next = None;
             if let Some(item) = item {
                 self.keys_left -= 1;
+                merge.note_progress(&item);
                 return Ok(Some(ScanItem::of(item)));
             }
         }
         Ok(None)
     }
+}
 
-    /// Fetches the item's value if it did not fit into the page. Returns `None` if the key was deleted meanwhile.
-    async fn with_value(&self, item: PageItem) -> Result<Option<PageItem>, Error> {
-        let RangeQuery { names_only, with_lifetimes, .. } = *self.merge.pager.query();
-        if item.value.is_some() || names_only {
-            return Ok(Some(item));
-        }
-        if let Some(value) = self.reader.long_value(&item).await? {
-            return Ok(Some(PageItem { value: Some(value), ..item }));
-        }
-        // The key has changed, and perhaps its lifetime too. A page with this key alone tells both.
-        let partition = self.client.view().partition_of(&item.name);
-        let query = RangeQuery { bytes_max: VALUE_BYTES_MAX, with_lifetimes, ..RangeQuery::of_key(item.name) };
-        Ok(self.reader.page(partition, query).await?.items.pop())
+/// Fetches the item's value if it did not fit into the page. Returns `None` if the key was deleted meanwhile.
+async fn with_value(reader: &RangeReader, query: &RangeQuery, item: PageItem) -> Result<Option<PageItem>, Error> {
+    if item.value.is_some() || query.names_only {
+        return Ok(Some(item));
     }
+    if let Some(value) = reader.long_value(&item).await? {
+        return Ok(Some(PageItem { value: Some(value), ..item }));
+    }
+    // The key has changed, and perhaps its lifetime too. A page with this key alone tells both.
+    let partition = reader.source.view().partition_of(&item.name);
+    let mut of_key = RangeQuery {
+        bytes_max: VALUE_BYTES_MAX,
+        with_lifetimes: query.with_lifetimes,
+        ..RangeQuery::of_key(item.name)
+    };
+    of_key.range.hides_namespaces = query.range.hides_namespaces;
+    Ok(reader.page(partition, of_key).await?.items.pop())
 }
 
 /// Puts the pages of all partitions into one order, and asks for each next page before it is needed.
 struct Merge {
-    pager: Pager,
+    paging: Paging,
     /// One for each partition, in ascending order and without gaps.
     queues: Vec<Queue>,
     /// The first key of each queue that has one, with the queue's index.
     first_keys: BinaryHeap<Reverse<(Bytes, usize)>>,
     /// How many queues are empty although their partition may have more keys. The merge has to wait for them.
     awaited: usize,
+    /// What was handed out since the snapshot last heard of it.
+    passed_bytes: usize,
 }
 
 /// The items of one partition that have arrived, and are not handed out yet.
 struct Queue {
     partition: PartitionId,
+    /// That of the first page.
+    position: Option<LogPosition>,
     items: VecDeque<PageItem>,
     /// The size of the page that was requested last.
     page_records: usize,
@@ -183,25 +246,39 @@ struct Queue {
 }
 
 impl Merge {
-    fn new(pager: Pager, partitions: &[PartitionId], page_records: usize) -> Merge {
-        let empty_queue = |&partition: &PartitionId| Queue {
+    fn new(mut paging: Paging, page_records: usize) -> Merge {
+        let empty_queue = |partition| Queue {
             partition,
+            position: None,
             items: VecDeque::new(),
             page_records,
             refill_at: 0,
             has_last_page: false,
         };
-        let queues = partitions.iter().map(empty_queue).collect();
-        Merge { pager, queues, first_keys: BinaryHeap::new(), awaited: partitions.len() }
+        let queues: Vec<Queue> =
+            paging.reader.partitions_of(&paging.pager.query().range).into_iter().map(empty_queue).collect();
+        let first = std::mem::take(&mut paging.first);
+        let mut merge = Merge { paging, awaited: queues.len(), queues, first_keys: BinaryHeap::new(), passed_bytes: 0 };
+        first.into_iter().for_each(|part| merge.add_page(part));
+        merge
+    }
+
+    /// This item is handed out. No request that is still needed begins before it.
+    fn note_progress(&mut self, item: &PageItem) {
+        self.passed_bytes += OLD_VALUE_BYTES + item.bytes();
+        if let Some(registration) = self.paging.registration.as_ref().filter(|_| self.passed_bytes >= PROGRESS_BYTES) {
+            registration.pass_to(&item.name);
+            self.passed_bytes = 0;
+        }
     }
 
     /// The item with the least key. Safe to cancel.
     async fn next(&mut self) -> Result<Option<PageItem>, Error> {
-        self.pager.send();
+        self.paging.pager.send();
         while self.awaited > 0 {
-            let parts = self.pager.next().await?.ok_or_else(never_requested)?;
+            let parts = self.paging.pager.next().await?.ok_or_else(never_requested)?;
             parts.into_iter().for_each(|part| self.add_page(part));
-            self.pager.send();
+            self.paging.pager.send();
         }
         let Some(Reverse((_, index))) = self.first_keys.pop() else { return Ok(None) };
         Ok(self.take_first(index))
@@ -211,6 +288,7 @@ impl Merge {
         let index = (partition.0 - self.queues[0].partition.0) as usize;
         let queue = &mut self.queues[index];
         let was_awaited = queue.items.is_empty();
+        queue.position.get_or_insert(LogPosition { seq: page.at, boot: page.boot });
         queue.has_last_page = page.resume.is_none();
         queue.items.extend(page.items);
         queue.refill_at = queue.items.len() / 2;
@@ -244,7 +322,7 @@ impl Merge {
         let queue = &mut self.queues[index];
         if queue.items.len() == queue.refill_at {
             queue.page_records = queue.page_records.saturating_mul(PAGE_GROWTH);
-            self.pager.read_on(queue.partition, queue.page_records);
+            self.paging.pager.read_on(queue.partition, queue.page_records);
         }
     }
 }

@@ -81,6 +81,7 @@ pub(crate) fn error_kind(error: &Error) -> &'static str {
             ErrorCode::Internal => "internal",
             ErrorCode::Conflict => "conflict",
             ErrorCode::DiskFull => "disk_full",
+            ErrorCode::SnapshotLost => "snapshot_lost",
         },
     }
 }

@@ -29,7 +29,7 @@ impl KnownKeys {
             let client = self.client.get_or_try_init(|| self.globals.connect_for_keys(&flags)).await.ok()?;
             let prefix = prefix.to_owned().into();
             let options = ScanOptions { prefix, limit: Some(KEYS_MAX), keys_only: true, ..ScanOptions::default() };
-            let mut scan = client.scan(options);
+            let mut scan = client.clone().loose().scan(options);
             while let Ok(Some(item)) = scan.next().await {
                 found.extend(std::str::from_utf8(&item.key).map(quoted));
             }

@@ -32,6 +32,7 @@ pub(super) struct Changes {
 struct Change {
     key: WatchTarget,
     entry: (PartitionId, LogPosition),
+    /// A JSON object without `more`, which depends on the listener.
     text: String,
 }
 
@@ -74,7 +75,9 @@ impl Audience for Changes {
             if is_wanted {
                 let partition = count.partition_of(key);
                 let position = LogPosition { seq: *version, ..cursor.position(partition).unwrap_or_default() };
-                let (entry, text) = ((partition, position), client::json::watch_event(event).to_string());
+                let mut object = client::json::watch_event(event);
+                object.as_object_mut().and_then(|fields| fields.remove("more"));
+                let (entry, text) = ((partition, position), object.to_string());
                 // A copy, because the key would keep the whole message that it arrived in.
                 let change = Change { key: WatchTarget::Key(Bytes::copy_from_slice(key)), entry, text };
                 self.kept_bytes += change.bytes();
@@ -184,8 +187,11 @@ impl Listening {
             if bytes > bytes_max {
                 return Ok(Taken::TooLarge(bytes));
             }
-            for Change { entry: (partition, at), text, .. } in taken {
-                burst.add(text);
+            for (place, Change { entry: entry @ (partition, at), text, .. }) in taken.iter().enumerate() {
+                match text.strip_suffix('}').filter(|_| taken.get(place + 1).is_some_and(|next| next.entry == *entry)) {
+                    Some(fields) => burst.add(&format_args!("{fields},\"more\":true}}")),
+                    None => burst.add(text),
+                }
                 positions[self.watched.index(*partition)] = *at;
             }
             listener.unread = (next < unread.end).then_some((next..unread.end, before));

@@ -10,7 +10,7 @@ use super::{Primary, key_expiry};
 use crate::local_replica::LocalReplica;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
-use types::{Batch, Lifetime, RecordKey, Seq};
+use types::{Batch, Lifetime, RecordKey, Seq, Time};
 
 /// The most keys that one request deletes at a time.
 const KEYS_MAX: usize = 256;
@@ -27,13 +27,22 @@ pub(super) enum Ttl {
 
 impl Ttl {
     fn of(lifetime: Option<Lifetime>, state: &dyn State) -> Ttl {
+        if matches!(lifetime, Some(Lifetime::Until(_))) { Ttl::at(lifetime, state.time()) } else { Ttl::Running }
+    }
+
+    pub(super) fn at(lifetime: Option<Lifetime>, time: Time) -> Ttl {
         let Some(Lifetime::Until(end_ms)) = lifetime else { return Ttl::Running };
-        match state.time() {
+        match time {
             time if end_ms < time.earliest_ms => Ttl::Over,
             time if end_ms < time.latest_ms && !time.is_settled => Ttl::InDoubt,
             _ => Ttl::Running,
         }
     }
+}
+
+/// A TTL that doesn't end before this is running at that time.
+pub(super) fn over_before_ms(time: Time) -> u64 {
+    if time.is_settled { time.earliest_ms } else { time.latest_ms }
 }
 
 /// Why a write can't go on.
@@ -98,26 +107,51 @@ impl Primary {
         state: &dyn State,
         key: &Bytes,
     ) -> Result<Ttl, StateDamaged> {
+        Ok(Ttl::of(self.lifetime_if_due(local, state, key)?, state))
+    }
+
+    /// The lifetime of the key's committed version, unless it is certainly not over.
+    fn lifetime_if_due(
+        &self,
+        local: &LocalReplica,
+        state: &dyn State,
+        key: &Bytes,
+    ) -> Result<Option<Lifetime>, StateDamaged> {
+        if !self.key_expiry.may_be_over(&local.data, state, key) {
+            return Ok(None);
+        }
+        let Some(version) = local.data.committed_version(&RecordKey::user(key.clone()), state)? else {
+            return Ok(None);
+        };
+        key_expiry::committed_lifetime(&local.data, state, key, version)
+    }
+
+    /// The TTL of the key's version at the end of the log.
+    pub(super) fn newest_ttl(&self, local: &LocalReplica, state: &dyn State, key: &Bytes) -> Result<Ttl, StateDamaged> {
         if !self.key_expiry.may_be_over(&local.data, state, key) {
             return Ok(Ttl::Running);
         }
-        let Some(version) = local.data.committed_version(&RecordKey::user(key.clone()), state)? else {
+        let (Some(version), _) = local.data.newest_version(&RecordKey::user(key.clone()), state)? else {
             return Ok(Ttl::Running);
         };
-        Ok(Ttl::of(key_expiry::committed_lifetime(&local.data, state, key, version)?, state))
+        Ok(Ttl::of(key_expiry::lifetime(&local.data, state, key, version)?, state))
     }
 
     /// The place of the first key that a reader must not see, and the worst reason. After [`Ttl::Over`], another commit
-    /// will follow, and the reader should look again.
+    /// will follow, and the reader should look again. TTLs that don't end before `as_of_ms` count as running.
     pub(super) fn expire_for_reader<'a>(
         &mut self,
         local: &mut LocalReplica,
         state: &dyn State,
         keys: impl IntoIterator<Item = &'a Bytes>,
+        as_of_ms: Option<u64>,
     ) -> Result<Option<(usize, Ttl)>, StateDamaged> {
         let (mut found, mut expired): (Option<(usize, Ttl)>, Vec<&Bytes>) = (None, Vec::new());
         for (place, key) in keys.into_iter().enumerate() {
-            let ttl = self.committed_ttl(local, state, key)?;
+            let counts = |lifetime: &Lifetime| {
+                as_of_ms.is_none_or(|ms| Ttl::at(Some(*lifetime), Time::exactly(ms)) == Ttl::Over)
+            };
+            let ttl = Ttl::of(self.lifetime_if_due(local, state, key)?.filter(counts), state);
             if ttl != Ttl::Running && expired.len() < KEYS_MAX {
                 found = Some(found.map_or((place, ttl), |(first, worst)| (first, worst.max(ttl))));
                 expired.push(key);

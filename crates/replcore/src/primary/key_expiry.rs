@@ -30,7 +30,7 @@ use crate::partition_data::PartitionData;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
-use types::{Change, Expiry, Lifetime, Page, RecordKey, RecordKind, Seq};
+use types::{Change, Expiry, Lifetime, Page, Record, RecordKey, RecordKind, Seq};
 
 /// What the driver will be told about timers.
 #[derive(Clone, Hash, Debug, Default)]
@@ -64,6 +64,23 @@ pub(super) fn lifetime(
     version: Seq,
 ) -> Result<Option<Lifetime>, StateDamaged> {
     Ok(newest_expiry(data, state, key)?.filter(|expiry| expiry.version == version).map(|expiry| expiry.lifetime))
+}
+
+/// The lifetime that this version of a key had before an entry that is not committed yet.
+pub(super) fn lifetime_before(
+    data: &PartitionData,
+    state: &dyn State,
+    key: &Bytes,
+    version: Seq,
+    seq: Seq,
+) -> Result<Option<Lifetime>, StateDamaged> {
+    lifetime_in(data.record_before(&hidden_record(key), seq, state)?, version)
+}
+
+/// The record of an earlier version may still be there.
+fn lifetime_in(hidden: Option<Record>, version: Seq) -> Result<Option<Lifetime>, StateDamaged> {
+    let expiry = hidden.map(|record| Expiry::decode(&record.value)).transpose().map_err(|_| StateDamaged)?;
+    Ok(expiry.filter(|expiry| expiry.version == version).map(|expiry| expiry.lifetime))
 }
 
 /// The key's hidden record as of the end of the log. It may be an orphan.
@@ -105,6 +122,11 @@ impl KeyExpiry {
         self.has_listed
     }
 
+    /// False if the partition has certainly had no lifetime in this term.
+    pub(super) fn may_have_any(&self) -> bool {
+        self.has_changed || self.has_inherited || !self.has_listed
+    }
+
     /// False if the key's TTL is certainly not over. This reads nothing from the state.
     pub(super) fn may_be_over(&self, data: &PartitionData, state: &dyn State, key: &Bytes) -> bool {
         // The driver may not have heard of the newest changes yet.
@@ -121,7 +143,7 @@ impl KeyExpiry {
 
     /// These changes are about to be appended: the lifetimes among them belong to the versions that they create.
     pub(super) fn begin(&mut self, changes: &mut [Change], version: Seq) {
-        if self.has_changed || self.has_inherited || !self.has_listed {
+        if self.may_have_any() {
             self.note_replaced(changes);
         }
         for change in changes.iter_mut().filter(|change| change.key.kind == RecordKind::Expiry) {
@@ -211,8 +233,5 @@ pub(super) fn committed_lifetime(
     key: &Bytes,
     version: Seq,
 ) -> Result<Option<Lifetime>, StateDamaged> {
-    let hidden = data.committed_record(&hidden_record(key), state)?;
-    let expiry = hidden.map(|record| Expiry::decode(&record.value)).transpose().map_err(|_| StateDamaged)?;
-    // The record of an earlier version may still be there.
-    Ok(expiry.filter(|expiry| expiry.version == version).map(|expiry| expiry.lifetime))
+    lifetime_in(data.committed_record(&hidden_record(key), state)?, version)
 }

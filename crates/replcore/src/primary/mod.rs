@@ -7,6 +7,7 @@
 //! - `replication.rs`: sends entries to the followers and commits them
 //! - `reads.rs`: confirms reads and answers them
 //! - `scans.rs` with `pages.rs` and `gaps.rs`, `key_expiry.rs`, `fencing.rs`, `transactions/`: what clients can do beyond single writes and reads
+//! - `range_snapshots/`: keeps old values for readers that need a range as it was
 //! - `expired_keys.rs`: deletes keys whose TTL is over before a request sees them
 //! - `lease_keys.rs`: deletes the keys of a lease that has ended, and reports when they are gone
 //! - `filling.rs`, `snapshot_sender.rs`: fill replicas that need more than the log
@@ -23,6 +24,7 @@ mod lag;
 mod lease_keys;
 mod mutations;
 pub(crate) mod pages;
+mod range_snapshots;
 mod read_queue;
 mod reads;
 mod replication;
@@ -41,6 +43,7 @@ use fence_records::FenceRecords;
 use follower_progress::FollowerProgress;
 use key_expiry::KeyExpiry;
 use lag::Lag;
+use range_snapshots::RangeSnapshots;
 use read_queue::{ReadKind, ReadQueue};
 use rustc_hash::FxHashSet;
 use scans::Scans;
@@ -66,6 +69,7 @@ pub(crate) struct Primary {
     uncommitted_bytes: usize,
     reads: ReadQueue,
     scans: Scans,
+    range_snapshots: RangeSnapshots,
     transactions: Transactions,
     key_expiry: KeyExpiry,
     /// P89 (keys of leases): ended leases whose keys are being deleted.
@@ -124,6 +128,7 @@ impl Primary {
             uncommitted_bytes: 0,
             reads: ReadQueue::default(),
             scans: Scans::default(),
+            range_snapshots: RangeSnapshots::default(),
             transactions: Transactions::new(start),
             key_expiry: KeyExpiry::default(),
             ended_leases: BTreeMap::new(),
@@ -190,7 +195,10 @@ impl Primary {
             Event::VouchedRead { handle, key, term } => self.on_vouched_read(local, state, handle, key, term)?,
             Event::ReadKeys { handle, keys } => self.on_read(local, handle, ReadKind::Keys(keys)),
             Event::ReadPage { handle, query } => self.on_read(local, handle, ReadKind::Page(Box::new(query))),
-            Event::CheckRange { handle, listed } => self.on_read(local, handle, ReadKind::Check(listed)),
+            Event::CheckRange { handle, listed } => self.on_read(local, handle, ReadKind::Check(listed, None)),
+            Event::InSnapshot { handle, id, query, at } => self.on_snapshot_request(local, handle, id, *query, at),
+            Event::AgeSnapshots => self.range_snapshots.open.age(),
+            Event::EndSnapshot { id } => self.range_snapshots.open.end(id),
             Event::Scanned { handle, applied, records, ended } => {
                 self.on_scanned(local, state, handle, pages::Stored::new(applied, records, ended))?;
             }
@@ -246,7 +254,7 @@ impl Primary {
     }
 
     /// P8 (the primary obeys its own promise): the term is over.
-    pub(crate) fn end(self, local: &mut LocalReplica) {
+    pub(crate) fn end(mut self, local: &mut LocalReplica) {
         let refusal = Answer::Error(ErrorCode::NotPrimary);
         self.carry_over_transactions(local);
         local.data.requests.drop_index();
@@ -262,6 +270,7 @@ impl Primary {
         self.reads.refuse_all(&refusal, &mut local.outbox);
         self.transactions.refuse_all(&refusal, &mut local.outbox);
         self.scans.refuse_all(self.term, &refusal, &mut local.outbox);
+        self.range_snapshots.refuse(|_| true, &refusal, &mut local.outbox);
         if self.is_serving {
             local.outbox.push(Effect::Serving { term: None });
         }
@@ -276,8 +285,11 @@ impl Primary {
         for (handle, read) in self.scans.resume(local, &self.transactions.locks) {
             self.on_scanned(local, state, handle, read)?;
         }
+        // A check may have ended a pause. Its writers go first, so that no series of pauses can keep them waiting.
+        self.run_unlocked(local, state)?;
+        self.open_snapshots(local, state)?;
         self.send_due_votes(local);
-        Ok(())
+        self.save_old_values(local, state)
     }
 
     /// Whether entries were appended since the last flush.
@@ -298,6 +310,8 @@ impl Primary {
         });
         self.reads.time_out(&handles, &mut local.outbox);
         self.scans.time_out(&handles, &mut local.outbox);
+        let late = Answer::Error(ErrorCode::DeadlineExceeded);
+        self.range_snapshots.refuse(|opening| handles.contains(&opening.handle), &late, &mut local.outbox);
         self.time_out_transactions(local, &handles);
     }
 
@@ -313,6 +327,7 @@ impl Primary {
         !self.is_serving
             || self.reads.needs_tick()
             || self.transactions.needs_tick()
+            || self.range_snapshots.needs_tick()
             || committed < last
             || self.followers.iter().any(|follower| local.is_up(follower.node) && needs_message(follower))
     }

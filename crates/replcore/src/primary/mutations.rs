@@ -130,6 +130,7 @@ impl Primary {
         for change in batch.changes.iter().filter(|c| c.key.kind == RecordKind::User && c.value.is_none()) {
             self.transactions.recent_deletes.insert(&change.key.name, id.seq);
         }
+        self.range_snapshots.open.note_changes(&batch.changes, id.seq);
         local.data.append(Entry { id, payload }, batch);
         id.seq
     }

@@ -3,10 +3,13 @@
 //! ```text
 //! state as of `applied`  +  changes in the overlay after `applied` up to `committed`  =  partition as of `committed`
 //! ```
+//!
+//! P96 (snapshots of ranges): a page of a snapshot has its old values in the place of the records that have changed since.
 
+use super::range_snapshots::RangeSnapshot;
 use crate::partition_data::PartitionData;
 use bytes::Bytes;
-use types::{Page, PageItem, RangeQuery, Record, RecordKey, Seq};
+use types::{Page, PageItem, RangePurpose, RangeQuery, Record, RecordKey, Seq};
 
 /// The size of a record on a page, in addition to its name and value.
 pub(crate) const ITEM_BYTES: usize = 16;
@@ -46,18 +49,29 @@ impl Stored {
         gap
     }
 
-    /// The page as of the last committed entry, and whether it has reached a limit. No record may be outdated.
-    pub(super) fn page(&self, data: &mut PartitionData, query: &RangeQuery) -> (Page, bool) {
+    /// The page as of the snapshot or else the last committed entry, and whether it has reached a limit. No record may be outdated.
+    pub(super) fn page(
+        &self,
+        data: &mut PartitionData,
+        query: &RangeQuery,
+        snapshot: Option<&RangeSnapshot>,
+    ) -> (Page, bool) {
         let range = self.end.as_ref().map_or_else(|| query.range.clone(), |end| query.range_through(end));
-        let recent = data.overlay.written_between(&RangeQuery { range, ..*query }, self.applied, data.committed);
-        let mut all: Vec<_> =
-            recent.iter().chain(&self.records).map(|(name, record)| (name, record.seq, &record.value)).collect();
+        let covered = RangeQuery { range, ..*query };
+        let is_unchanged = |name: &Bytes| snapshot.is_none_or(|snapshot| snapshot.old_value(name).is_none());
+        let recent = data.overlay.written_between(&covered, self.applied, data.committed, is_unchanged);
+        let present = recent.iter().chain(self.records.iter().filter(|(name, _)| is_unchanged(name)));
+        let old = snapshot.into_iter().flat_map(|snapshot| snapshot.first_old_records(&covered));
+        let all = present.map(|(name, record)| (name, record)).chain(old);
+        let mut all: Vec<_> = all.map(|(name, record)| (name, record.seq, &record.value)).collect();
         all.sort_by(|one, other| query.order(one.0, other.0));
 
+        // P75 (lists): the limit that users know is about keys and values.
+        let item_bytes = if query.purpose == RangePurpose::List { 0 } else { ITEM_BYTES };
         let (mut items, mut bytes) = (Vec::with_capacity(all.len().min(query.records_max)), 0);
         for (name, seq, value) in &all {
             let value = (!query.names_only && value.len() <= query.bytes_max).then(|| (*value).clone());
-            bytes += name.len() + value.as_ref().map_or(0, Bytes::len) + ITEM_BYTES;
+            bytes += name.len() + value.as_ref().map_or(0, Bytes::len) + item_bytes;
             if items.len() == query.records_max || (bytes > query.bytes_max && !items.is_empty()) {
                 break;
             }
@@ -66,6 +80,7 @@ impl Stored {
         let is_cut = items.len() < all.len();
         let resume = if is_cut { items.last().map(|item| item.name.clone()) } else { self.end.clone() };
         let is_full = is_cut || items.len() == query.records_max;
-        (Page { items, at: data.committed, boot: data.boot, resume }, is_full)
+        let at = snapshot.map_or(data.committed, |snapshot| snapshot.at);
+        (Page { items, at, boot: data.boot, resume }, is_full)
     }
 }

@@ -6,13 +6,14 @@
 //! P12 (conditions see appended entries): an answer that changes nothing, such as "the condition does not hold", is a
 //! read, too. It also waits until everything that it is based on is committed.
 
+use super::range_snapshots::Opening;
 use crate::effect::{Answer, RequestHandle};
 use crate::outbox::Outbox;
 use crate::transaction_message::TransactionBody;
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
-use types::{AttemptId, ErrorCode, LeaseId, ListedRange, RangeQuery, Seq};
+use types::{AttemptId, ErrorCode, LeaseId, ListedRange, RangeQuery, RangeSnapshotId, Seq};
 
 #[derive(Clone, Hash, Debug)]
 pub(super) struct WaitingRead {
@@ -30,8 +31,10 @@ pub(super) enum ReadKind {
     Keys(Vec<Bytes>),
     /// A page of records.
     Page(Box<RangeQuery>),
-    /// Whether a range has changed.
-    Check(ListedRange),
+    /// Whether a range has changed. The check of a snapshot also ends its pause.
+    Check(ListedRange, Option<RangeSnapshotId>),
+    /// The beginning of a snapshot.
+    Open(Box<Opening>),
     /// This answer, once everything up to `seen` is committed.
     Answer { answer: Answer, seen: Seq },
     /// This message to the home of a transaction, once everything up to `seen` is committed.
@@ -47,7 +50,8 @@ impl ReadKind {
             ReadKind::Key(key) => std::slice::from_ref(key),
             ReadKind::Keys(keys) => keys,
             ReadKind::Page(_)
-            | ReadKind::Check(_)
+            | ReadKind::Check(..)
+            | ReadKind::Open(_)
             | ReadKind::Answer { .. }
             | ReadKind::Message { .. }
             | ReadKind::KeysGone { .. } => &[],

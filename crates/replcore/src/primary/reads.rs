@@ -1,7 +1,7 @@
 //! Reads: confirmed by a majority, then answered from what is committed.
 
 use super::Primary;
-use super::expired_keys::Ttl;
+use super::expired_keys::{Ttl, over_before_ms};
 use super::follower_progress::FollowerProgress;
 use super::pages::Stored;
 use super::read_queue::{ReadKind, WaitingRead};
@@ -12,7 +12,7 @@ use crate::message::Body;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
 use types::limits::TRANSACTION_READ_BYTES_MAX;
-use types::{ErrorCode, NodeId, Page, RangePurpose, RecordKey, RecordKind, Term};
+use types::{ErrorCode, ListedRange, NodeId, Page, RangePurpose, RecordKey, RecordKind, Term};
 
 /// What became of a read whose round is confirmed.
 enum ReadStatus {
@@ -141,7 +141,7 @@ impl Primary {
             return Ok(ReadStatus::Locked);
         }
         // P31 (expired keys).
-        let ttl = self.expire_for_reader(local, state, keys)?.map_or(Ttl::Running, |(_, ttl)| ttl);
+        let ttl = self.expire_for_reader(local, state, keys, None)?.map_or(Ttl::Running, |(_, ttl)| ttl);
         let answer = match &read.kind {
             _ if ttl == Ttl::Over => return Ok(ReadStatus::Locked),
             _ if ttl == Ttl::InDoubt => Answer::Error(ErrorCode::Unavailable),
@@ -158,16 +158,13 @@ impl Primary {
                 }
                 return Ok(ReadStatus::Answered);
             }
-            // P75 (lists).
-            ReadKind::Check(listed) => {
-                match local.data.first_change(std::slice::from_ref(listed), local.data.committed) {
-                    Some(_) => Answer::ConditionFailed { version: None },
-                    // Its home may have decided, so the change may have happened already.
-                    None if self.transactions.locks.hidden().any(|key| listed.range.contains(key)) => {
-                        return Ok(ReadStatus::Locked);
-                    }
-                    None => Answer::Page(local.data.empty_page(None)),
-                }
+            ReadKind::Check(listed, snapshot) => {
+                let Some(answer) = self.check_range(local, listed) else { return Ok(ReadStatus::Locked) };
+                snapshot.map_or(answer.clone(), |id| self.on_snapshot_checked(local, id, answer))
+            }
+            ReadKind::Open(opening) => {
+                self.range_snapshots.openings.push((**opening).clone());
+                return Ok(ReadStatus::Answered);
             }
             ReadKind::Answer { seen, .. } | ReadKind::Message { seen, .. } | ReadKind::KeysGone { seen, .. }
                 if *seen > local.data.committed =>
@@ -189,6 +186,16 @@ impl Primary {
             local.outbox.reply(handle, answer);
         }
         Ok(ReadStatus::Answered)
+    }
+
+    /// P75 (lists): whether a range has changed. `None` while that is open.
+    fn check_range(&self, local: &LocalReplica, listed: &ListedRange) -> Option<Answer> {
+        match local.data.first_change(std::slice::from_ref(listed), local.data.committed) {
+            Some(_) => Some(Answer::ConditionFailed { version: None }),
+            // Its home may have decided, so the change may have happened already.
+            None if self.transactions.locks.hidden().any(|key| listed.range.contains(key)) => None,
+            None => Some(Answer::Page(local.data.empty_page(None))),
+        }
     }
 
     fn read_keys(&self, local: &LocalReplica, state: &dyn State, keys: &[Bytes]) -> Result<Answer, StateDamaged> {
@@ -217,10 +224,18 @@ impl Primary {
         handle: RequestHandle,
         read: Stored,
     ) -> Result<(), StateDamaged> {
-        let page = self.scans.on_scanned(local, (&self.transactions.locks, state), handle, read)?;
+        let page = self.scans.on_scanned(
+            local,
+            (&self.transactions.locks, &self.range_snapshots.open, state),
+            handle,
+            read,
+        )?;
         let Some((scan, page)) = page else { return Ok(()) };
         if handle == RequestHandle::own(self.term, RecordKind::Fence) {
             return self.on_fence_records(local, state, page);
+        }
+        if scan.query.snapshot.is_some() {
+            return self.answer_page_of_snapshot(local, state, handle, scan, page);
         }
         if scan.query.purpose == RangePurpose::Count {
             return self.answer_page_to_count(local, state, handle, page);
@@ -238,23 +253,28 @@ impl Primary {
     }
 
     /// P31 (expired keys): a page ends before the first key whose TTL is over. If that is its first key, or the page is
-    /// for a list, it waits.
+    /// for a list, it waits. A list waits only for the keys that had expired at its first wait, because others may keep following.
     fn answer_page(
         &mut self,
         local: &mut LocalReplica,
         state: &dyn State,
         handle: RequestHandle,
-        scan: Scan,
+        mut scan: Scan,
         mut page: Page,
     ) -> Result<(), StateDamaged> {
         let keys = page.items.iter().map(|item| &item.name).filter(|_| scan.query.kind == RecordKind::User);
-        let expired = self.expire_for_reader(local, state, keys);
+        let expired = self.expire_for_reader(local, state, keys, scan.first_wait_ms);
         // The request is in no queue any more, so the end of the term would not answer it.
         let expired = expired.inspect_err(|_| local.outbox.reply(handle, Answer::Error(ErrorCode::Damaged)))?;
         match expired.map(|(first, ttl)| (if scan.may_end_early() { first } else { 0 }, ttl)) {
             None => local.outbox.reply(handle, Answer::Page(page)),
             Some((0, Ttl::InDoubt)) => local.outbox.reply(handle, Answer::Error(ErrorCode::Unavailable)),
-            Some((0, _)) => self.scans.await_commit(handle, scan, page.at),
+            Some((0, _)) => {
+                if !scan.may_end_early() {
+                    scan.first_wait_ms.get_or_insert_with(|| over_before_ms(state.time()));
+                }
+                self.scans.await_commit(handle, scan, page.at);
+            }
             Some((first, _)) => {
                 page.items.truncate(first);
                 page.resume = page.items.last().map(|item| item.name.clone());

@@ -233,6 +233,7 @@ impl Primary {
         self.tick_fillings(local, delays);
         if self.is_serving {
             self.tick_transactions(local, delays);
+            self.tick_pauses(local);
         }
         self.replicate(local);
     }

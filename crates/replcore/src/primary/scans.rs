@@ -9,9 +9,12 @@
 //! until the key is unlocked. It keeps its records, because the next transaction would be faster than another read.
 //!
 //! P75 (lists): the page of a list never ends early. It waits for all its locked keys, and reads on past deleted ones.
+//!
+//! P96 (snapshots of ranges): the page of a snapshot needs no round, and waits for no lock.
 
 use super::gaps::Gaps;
 use super::pages::Stored;
+use super::range_snapshots::OpenSnapshots;
 use super::transactions::LockTable;
 use crate::effect::{Answer, Effect, RequestHandle};
 use crate::local_replica::LocalReplica;
@@ -32,6 +35,10 @@ const OWN_PAGE_BYTES: usize = 256 << 10;
 #[derive(Clone, Hash, Debug)]
 pub(super) struct Scan {
     pub(super) query: RangeQuery,
+    /// The position that the reader expects the query's snapshot to have.
+    pub(super) at: Seq,
+    /// P31 (expired keys): when a list has first met an expired key. It doesn't wait for keys that expire later.
+    pub(super) first_wait_ms: Option<u64>,
     /// How often it has waited for a locked key.
     waits: u32,
     /// What the driver has read so far, and how many records it reads next.
@@ -40,7 +47,11 @@ pub(super) struct Scan {
 
 impl Scan {
     pub(super) fn new(query: RangeQuery) -> Scan {
-        Scan { query, waits: 0, begun: None }
+        Scan::at(query, Seq(0))
+    }
+
+    pub(super) fn at(query: RangeQuery, at: Seq) -> Scan {
+        Scan { query, at, first_wait_ms: None, waits: 0, begun: None }
     }
 
     pub(super) fn may_end_early(&self) -> bool {
@@ -103,12 +114,17 @@ impl Scans {
     pub(super) fn on_scanned(
         &mut self,
         local: &mut LocalReplica,
-        (locks, state): (&LockTable, &dyn State),
+        (locks, snapshots, state): (&LockTable, &OpenSnapshots, &dyn State),
         handle: RequestHandle,
         mut stored: Stored,
     ) -> Result<Option<(Scan, Page)>, StateDamaged> {
         // `None`: the request has timed out, or it belongs to an earlier term.
         let Some(mut scan) = self.reading.remove(&handle) else { return Ok(None) };
+        let snapshot = snapshots.of(&scan.query, scan.at);
+        if snapshot.is_none() && scan.query.snapshot.is_some() {
+            local.outbox.reply(handle, Answer::Error(ErrorCode::SnapshotLost));
+            return Ok(None);
+        }
         let (applied, begun) = (stored.applied, scan.begun.take());
         self.gaps.on_state(applied);
         if applied < local.data.applied.seq || begun.as_ref().is_some_and(|(earlier, _)| earlier.applied != applied) {
@@ -123,7 +139,7 @@ impl Scans {
         if let Some(last) = stored.drop_outdated(&local.data, query) {
             self.gaps.note(applied, query, &last);
         }
-        let (mut page, is_full) = stored.page(&mut local.data, query);
+        let (mut page, is_full) = stored.page(&mut local.data, query, snapshot);
         if let Some(end) = &stored.end
             && !(is_full || scan.may_end_early() || stored.bytes() >= query.bytes_max)
         {
@@ -133,6 +149,9 @@ impl Scans {
             self.reading.insert(handle, Scan { begun: Some((stored, query.records_max)), ..scan });
             local.outbox.push(Effect::ScanState { handle, generation: local.data.generation, query });
             return Ok(None);
+        }
+        if snapshot.is_some() {
+            return Ok(Some((scan, page)));
         }
         if let Some(key) = first_locked(locks, query, &page) {
             page.items.retain(|item| scan.may_end_early() && query.order(&item.name, &key).is_lt());

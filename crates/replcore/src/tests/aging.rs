@@ -1,102 +1,13 @@
 //! Tests that a replica's work and records follow its live data, and not its history.
 
-use super::cluster::Memory;
-use crate::{Answer, Effect, Event, Proposal, Recovered, Replica, RequestDigest, RequestHandle, Settings};
+use super::alone::Alone;
+use crate::{Answer, Event, RequestHandle, Settings};
 use bytes::Bytes;
-use std::collections::VecDeque;
-use std::sync::Arc;
 use types::{
-    BootId, Condition, Configuration, EndedGrants, Epoch, Fence, FencingToken, GrantAnswer, KeyRange, Mutation,
-    MutationKind, NodeId, PartitionId, ProtocolLevel, RangePurpose, RangeQuery, Record, RecordKind, RequestId, Stamp,
-    Term,
+    EndedGrants, Fence, FencingToken, KeyRange, MutationKind, ProtocolLevel, RangePurpose, RangeQuery, RecordKind,
 };
 
-/// The only replica of a partition, with a driver that does everything at once. Changes reach the state only with `apply`.
-struct Alone {
-    replica: Replica,
-    state: Memory,
-    requests: u64,
-    /// Records that pages have read from the state.
-    scanned: usize,
-    /// What the viewleaders say if they are asked.
-    ended: EndedGrants,
-}
-
 impl Alone {
-    fn new(level: ProtocolLevel) -> Alone {
-        let replica = Replica::new(NodeId(1), PartitionId(0), Epoch(1), Settings::default(), Recovered::default());
-        let (replica, ended) = (replica.unwrap(), EndedGrants::default());
-        let mut alone = Alone { replica, state: Memory::default(), requests: 0, scanned: 0, ended };
-        alone.replica.set_boot(BootId(1), level);
-        let configuration = Configuration { term: Term(2), replicas: vec![NodeId(1)], ..Configuration::default() };
-        alone.step(Event::View { epoch: Epoch(2), configuration: Arc::new(configuration) });
-        alone
-    }
-
-    /// Returns the last answer to a client.
-    fn step(&mut self, event: Event) -> Option<Answer> {
-        let (mut events, mut answered) = (VecDeque::from([event]), None);
-        while let Some(event) = events.pop_front() {
-            let mut effects = Vec::new();
-            self.replica.step(event, &self.state, &mut effects);
-            self.replica.step(Event::Flush, &self.state, &mut effects);
-            for effect in effects {
-                match effect {
-                    Effect::Persist { index, .. } => events.push_back(Event::Persisted { through: index }),
-                    Effect::Reply { answer, .. } => answered = Some(answer),
-                    Effect::ScanState { handle, query, .. } => events.push_back(self.scan(handle, &query)),
-                    Effect::WantEndedGrants => {
-                        events.push_back(Event::GrantsEnded { ended: self.ended.clone().into() })
-                    }
-                    Effect::CheckGrants { check, .. } => {
-                        let answer = GrantAnswer { newest_token: FencingToken(u64::MAX), ..GrantAnswer::default() };
-                        events.push_back(Event::GrantsChecked { check, answer: Some(answer.into()) });
-                    }
-                    _ => {}
-                }
-            }
-        }
-        answered
-    }
-
-    fn scan(&mut self, handle: RequestHandle, query: &RangeQuery) -> Event {
-        let within = self.state.0.iter().filter(|(key, _)| key.kind == query.kind && query.range.contains(&key.name));
-        let mut records: Vec<_> = within.map(|(key, record)| (key.name.clone(), record.clone())).collect();
-        records.sort_by(|one, other| query.order(&one.0, &other.0));
-        let ended = records.len() < query.records_max;
-        records.truncate(query.records_max);
-        self.scanned += records.len();
-        Event::Scanned { handle, applied: self.replica.applied().seq, records, ended }
-    }
-
-    fn apply(&mut self) {
-        while let Some(apply) = self.replica.take_apply() {
-            for (key, value, seq) in apply.changes {
-                match value {
-                    Some(value) => self.state.0.insert(key, Record { seq, value }),
-                    None => self.state.0.remove(&key),
-                };
-            }
-            self.step(Event::Applied { generation: apply.generation, through: apply.through });
-        }
-    }
-
-    fn write(&mut self, key: Bytes, kind: MutationKind, fence: Option<Fence>) -> Option<Answer> {
-        self.requests += 1;
-        let mutation = Mutation { key, kind, condition: Condition::None, fence };
-        let (id, digest) = (RequestId { client: 1, counter: self.requests }, RequestDigest::of_mutation(&mutation));
-        let proposal = Proposal { id, digest, stamp: Stamp(100_000), mutation, forget_before: Stamp(0) };
-        self.step(Event::Mutate { handle: RequestHandle(self.requests), proposal })
-    }
-
-    fn put(&mut self, key: Bytes) {
-        assert!(matches!(self.write(key, MutationKind::Put("v".into()), None), Some(Answer::Written { .. })));
-    }
-
-    fn delete(&mut self, key: Bytes) {
-        assert!(matches!(self.write(key, MutationKind::Delete, None), Some(Answer::Written { .. })));
-    }
-
     /// The first or the last job.
     fn head(&mut self, descending: bool) -> Option<Bytes> {
         let query = RangeQuery::new(KeyRange::of_prefix("jobs/".into()), RangePurpose::List);

@@ -258,7 +258,7 @@ fn a_watcher_gets_at_least_one_entry_and_no_more_than_fits() {
     let bytes = |seq| node.replica.local.data.log.get(Seq(seq)).unwrap().payload.len();
     let two = bytes(2) + bytes(3);
     for (bytes_max, through) in [(0, 2), (1, 2), (two - 1, 2), (two, 3), (two + 1, 3), (usize::MAX, 5)] {
-        let fed = node.replica.committed_after(Seq(1), bytes_max).unwrap();
+        let fed = node.replica.committed_after(Seq(1), &KeyRange::default(), bytes_max).unwrap();
         assert_eq!((fed.through, fed.changes.len() as u64), (Seq(through), through - 1), "at most {bytes_max}");
     }
 }

@@ -1,8 +1,10 @@
 //! Tests that look inside a replica, or play its peers.
 
 mod aging;
+mod alone;
 mod cluster;
 mod hashes;
 mod hostile_messages;
 mod limits;
+mod range_snapshots;
 pub(crate) mod single_replica;

@@ -76,6 +76,7 @@ pub(crate) fn show_memory(budget: MemoryBudget, replicas: MemoryUse, index: usiz
         ("requests", replicas.requests),
         ("log", replicas.log),
         ("history", replicas.history),
+        ("snapshots", replicas.snapshots),
         ("traffic", memory::used()),
         ("cache", budget.cache()),
         ("index", index),

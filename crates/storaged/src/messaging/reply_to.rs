@@ -145,6 +145,9 @@ fn explanation(code: ErrorCode) -> &'static str {
             "too few disks have room for new values; nothing was done; free some space, or add a storage node (dhtctl status \
              names the nodes)"
         }
+        ErrorCode::SnapshotLost => {
+            "the snapshot has ended: the partition has moved or failed over, or the node had no memory for its old values; read again"
+        }
         ErrorCode::Conflict => "another transaction uses one of the keys; nothing was done, try again",
     }
 }

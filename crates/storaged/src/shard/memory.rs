@@ -4,7 +4,9 @@ use super::hosted_replica::HostedReplica;
 use super::replicas::Replicas;
 use crate::store::memory_account::MemoryAccount;
 use replcore::{MemoryUse, even_limit};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use types::RangeSnapshotId;
 
 /// The replicas' memory is divided again when the node's use has changed by their budget divided by this number.
 const CHANGE_DIVISOR: usize = 32;
@@ -73,6 +75,23 @@ impl ShardMemory {
             let own = hosted.replica.memory_use().requests;
             hosted.replica.set_requests_bytes_max(budget.requests_max(used, own, partitions));
         }
+    }
+
+    /// P96 (snapshots of ranges): the largest snapshot, if the node's snapshots take too much, and this shard's more than their share.
+    pub(super) fn snapshot_to_end(&self, replicas: &Replicas) -> Option<RangeSnapshotId> {
+        if self.used.snapshots == 0 {
+            return None;
+        }
+        let used = self.account.used();
+        let bytes_max = self.account.budget().snapshots_max(used);
+        if used.snapshots <= bytes_max || self.used.snapshots <= bytes_max / self.shards {
+            return None;
+        }
+        let mut sizes = BTreeMap::<RangeSnapshotId, usize>::new();
+        for (id, bytes) in replicas.iter().flat_map(|hosted| hosted.replica.range_snapshots()) {
+            *sizes.entry(id).or_default() += bytes;
+        }
+        sizes.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(id, _)| id)
     }
 
     /// Decides how much history for watchers stays when the logs are trimmed next.

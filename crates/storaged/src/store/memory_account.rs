@@ -23,6 +23,7 @@ pub(crate) struct MemoryAccount {
     requests: AtomicUsize,
     log: AtomicUsize,
     history: AtomicUsize,
+    snapshots: AtomicUsize,
     /// The log trimmer is notified once when the log takes this many bytes.
     trims_at: AtomicUsize,
     log_is_long: Notify,
@@ -38,6 +39,7 @@ impl MemoryAccount {
             requests: AtomicUsize::new(0),
             log: AtomicUsize::new(0),
             history: AtomicUsize::new(0),
+            snapshots: AtomicUsize::new(0),
             trims_at: AtomicUsize::new(budget.trims_at(0)),
             log_is_long: Notify::new(),
             pace: Mutex::default(),
@@ -71,6 +73,7 @@ impl MemoryAccount {
             requests: self.requests.load(Ordering::Relaxed),
             log: self.log.load(Ordering::Relaxed),
             history: self.history.load(Ordering::Relaxed),
+            snapshots: self.snapshots.load(Ordering::Relaxed),
         }
     }
 
@@ -79,6 +82,7 @@ impl MemoryAccount {
         // These wrap, so one addition is enough in both directions.
         self.requests.fetch_add(after.requests.wrapping_sub(before.requests), Ordering::Relaxed);
         self.history.fetch_add(after.history.wrapping_sub(before.history), Ordering::Relaxed);
+        self.snapshots.fetch_add(after.snapshots.wrapping_sub(before.snapshots), Ordering::Relaxed);
         self.log.fetch_add(after.log.wrapping_sub(before.log), Ordering::Relaxed);
         let trims_at = self.trims_at.load(Ordering::Relaxed);
         let is_long = self.log.load(Ordering::Relaxed) >= trims_at;

@@ -1,7 +1,7 @@
 //! Which keys a watch wants.
 
 use bytes::Bytes;
-use types::PartitionCount;
+use types::{KeyRange, PartitionCount};
 use wire::requests::check_key;
 use wire::{Malformed, v1};
 
@@ -34,6 +34,14 @@ impl Filter {
     pub(super) fn names(&self) -> &Bytes {
         let (Filter::Key(names) | Filter::Prefix { prefix: names, .. }) = self;
         names
+    }
+
+    /// Has all the keys that it wants.
+    pub(super) fn range(&self) -> KeyRange {
+        match self {
+            Filter::Key(key) => KeyRange::of_key(key.clone()),
+            Filter::Prefix { prefix, .. } => KeyRange::of_prefix(prefix.clone()),
+        }
     }
 
     /// The memory that it takes.

@@ -13,7 +13,7 @@ use replcore::{ChangedKey, ChangesError, CommittedChanges, Replica};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use types::{BootId, ErrorCode, PartitionId, Seq};
+use types::{BootId, ErrorCode, KeyRange, PartitionId, Seq};
 
 /// How many watches catch up in one burst. After a failover, thousands may be behind.
 const CATCHING_UP_MAX: usize = 32;
@@ -148,7 +148,7 @@ impl ShardWatches {
         while let Some(after) = self.live.position(partition)
             && reader.offset.serves_through(replica).is_some_and(|committed| committed > after)
         {
-            match reader.read(replica, after) {
+            match reader.read(replica, after, &KeyRange::default()) {
                 Ok(piece) => self.send_piece(partition, after, &piece),
                 // The log was trimmed within this burst.
                 Err(why) => self.end_one_by_one(partition, why),

@@ -68,7 +68,7 @@ impl Subscription {
         reader: LogReader<'_>,
         claimed: BootId,
     ) -> Result<(), ChangesError> {
-        let piece = reader.read(replica, self.sent)?;
+        let piece = reader.read(replica, self.sent, &watch.filter.range())?;
         // P84 (cursors know their history).
         if !reader.offset.continues(replica, self.sent, claimed) {
             return Err(ChangesError::Diverged(replica.boot()));

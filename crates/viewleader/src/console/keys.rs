@@ -95,8 +95,14 @@ async fn describe(client: &Client, key: Bytes) -> Result<Value, Error> {
 
 async fn list(client: &Client, prefix: Bytes, after: Bytes) -> Result<Value, Error> {
     let (limit, memory_bytes_max) = (Some(PAGE_KEYS as u64 + 1), SCAN_BYTES_MAX);
-    let mut scan =
-        client.scan(ScanOptions { prefix, after, limit, keys_only: true, with_lifetimes: false, memory_bytes_max });
+    let mut scan = client.clone().loose().scan(ScanOptions {
+        prefix,
+        after,
+        limit,
+        keys_only: true,
+        with_lifetimes: false,
+        memory_bytes_max,
+    });
     let mut keys = Vec::new();
     while let Some(item) = scan.next().await? {
         keys.push(from_bytes(&item.key));

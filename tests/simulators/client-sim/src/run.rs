@@ -2,7 +2,7 @@
 
 use crate::faults::{Fault, Weather};
 use crate::network::{Host, Line, Network, address};
-use crate::programs::{Ledger, Process, Promised, keys, large_values, lists, locks, watches};
+use crate::programs::{Ledger, Process, Promised, keys, large_values, lists, locks, snapshots, watches};
 use crate::servers::{Cluster, NODES, VIEWLEADERS};
 use crate::world::{Report, World, ms};
 use futures::future::{join, join_all};
@@ -199,11 +199,18 @@ impl Stage {
                     lists::move_jobs(process, board),
                     lists::list_jobs(process, board),
                     lists::follow_a_list(process, board),
+                    Box::pin(snapshots::read_at_one_instant(process, board)),
+                    Box::pin(snapshots::cache_jobs(process, board)),
                     lists::take_seats(process, board == lists::BOARDS[0]),
                 );
             })
         });
-        tokio::join!(weather, join_all(programs), watches::read_slowly(&processes[1]));
+        tokio::join!(
+            weather,
+            join_all(programs),
+            watches::read_slowly(&processes[1]),
+            snapshots::watch_moves(&processes[2])
+        );
         Some(())
     }
 

@@ -42,6 +42,11 @@ pub struct Counts {
     pub lists: u64,
     /// Those of them that needed a second round.
     pub checked_lists: u64,
+    /// Those of them that were read in a snapshot, and those of these that had paused the writers.
+    pub snapshot_lists: u64,
+    pub paused_lists: u64,
+    /// Snapshots that ended before their last page.
+    pub lost_snapshots: u64,
     /// Transactions that depended on a range, and succeeded.
     pub range_transactions: u64,
     /// Changes sent to watches.
@@ -79,6 +84,9 @@ impl Counts {
             pages: self.pages + other.pages,
             lists: self.lists + other.lists,
             checked_lists: self.checked_lists + other.checked_lists,
+            snapshot_lists: self.snapshot_lists + other.snapshot_lists,
+            paused_lists: self.paused_lists + other.paused_lists,
+            lost_snapshots: self.lost_snapshots + other.lost_snapshots,
             range_transactions: self.range_transactions + other.range_transactions,
             fed: self.fed + other.fed,
             compacted: self.compacted + other.compacted,

@@ -1,4 +1,4 @@
-//! A client that lists ranges, runs transactions that depend on them, and writes into them.
+//! A client that lists ranges, some of them in snapshots, runs transactions that depend on them, and writes into them.
 //!
 //! It follows the protocol of the client library, but sends one request at a time, so that much can happen between two of them.
 //! Unlike the library, it sets no conditions on the listed keys: the range alone must protect the transaction.
@@ -10,10 +10,10 @@ use crate::events::RequestBody;
 use crate::invariants::{Listed, Write};
 use bytes::Bytes;
 use replcore::Answer;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{
-    Condition, KeyRange, Lifetime, ListedRange, Mutation, MutationKind, Page, PartitionId, RangePurpose, RangeQuery,
-    RequestId, Seq, Stamp, Transaction, TransactionOperation,
+    Condition, ErrorCode, KeyRange, Lifetime, ListedRange, Mutation, MutationKind, Page, PartitionId, RangePurpose,
+    RangeQuery, RangeSnapshotId, RequestId, Seq, Stamp, Transaction, TransactionOperation,
 };
 
 /// How long to wait for an answer before the request is sent again.
@@ -51,6 +51,8 @@ struct Listing {
     pages: usize,
     /// The partition of the prefix's hash tag.
     home: Option<PartitionId>,
+    /// For how long its snapshot may pause the writers.
+    pause_ticks: u32,
 }
 
 /// Two prefixes with hash tags of different partitions, and one whose keys are in all partitions.
@@ -79,7 +81,8 @@ impl Lister {
             self.operation = Some(match ctx.random.below(10) {
                 0 | 1 => mutation(ctx, id),
                 2..=4 => transaction(ctx, id, None),
-                _ => Operation::List(Box::new(Listing::draw(ctx))),
+                5..=7 => Operation::List(Box::new(Listing::draw(ctx))),
+                _ => Operation::List(Box::new(Listing::draw(ctx).in_snapshot(ctx, id))),
             });
         }
         if let Some(Operation::Listed(range, listed)) = self.operation.take_if(|it| matches!(it, Operation::Listed(..)))
@@ -100,7 +103,9 @@ impl Lister {
     /// Takes the answer to the last request. Returns whether the next request should follow at once.
     pub(crate) fn receive(&mut self, ctx: &mut Context, answer: Answer) -> bool {
         self.due_at = ctx.now;
-        if matches!(answer, Answer::Error(_)) {
+        if answer == Answer::Error(ErrorCode::SnapshotLost) {
+            ctx.counts.lost_snapshots += 1;
+        } else if matches!(answer, Answer::Error(_)) {
             return false;
         }
         self.retries = 0;
@@ -143,16 +148,48 @@ impl Listing {
             requests.insert(ctx.random.index(requests.len() + 1), (partition, query.clone()));
         }
         let home = (choice < 2).then(|| requests[0].0);
-        let listed = Listed { query, limit, items: Vec::new(), instant: ctx.invariants.instant() };
-        Listing { listed, requests, positions: BTreeMap::new(), pages: 0, home }
+        let listed = Listed {
+            query,
+            limit,
+            items: Vec::new(),
+            instant: ctx.invariants.instant(),
+            opened: None,
+            expired: BTreeSet::new(),
+        };
+        Listing { listed, requests, positions: BTreeMap::new(), pages: 0, home, pause_ticks: 0 }
+    }
+
+    /// P96 (snapshots of ranges): all partitions open the snapshot, then all check it, and then the pages follow.
+    fn in_snapshot(mut self, ctx: &mut Context, id: RequestId) -> Listing {
+        self.listed.query.snapshot = Some(RangeSnapshotId(id.client << 32 | id.counter));
+        self.pause_ticks = [0, 2, 30][ctx.random.index(3)];
+        let needs_check = self.requests.len() > 1 || self.pause_ticks > 0;
+        let partitions: Vec<PartitionId> = self.requests.drain(..).map(|(partition, _)| partition).collect();
+        for purpose in [RangePurpose::List, RangePurpose::Check, RangePurpose::Open] {
+            let query = RangeQuery { purpose, pause_ticks: self.pause_ticks, ..self.listed.query.clone() };
+            if purpose != RangePurpose::Check || needs_check {
+                self.requests.extend(partitions.iter().map(|partition| (*partition, query.clone())));
+            }
+        }
+        self
     }
 
     fn take(&mut self, ctx: &mut Context, page: Page) {
         let Some((partition, query)) = self.requests.pop() else { return };
-        if query.purpose == RangePurpose::Check {
+        if query.purpose == RangePurpose::Open {
+            self.positions.insert(partition, page.at);
+        }
+        if !query.is_for_page() {
+            let has_opened =
+                self.listed.opened.is_none() && self.requests.last().is_some_and(|(_, next)| next.is_for_page());
+            if has_opened {
+                ctx.invariants.opened(&mut self.listed, WALL_CLOCK_MS + ctx.now / MS);
+            }
             return;
         }
-        if page.resume.is_some() && page.items.len() < query.records_max && query.bytes_max == AMPLE_BYTES {
+        // The page of a snapshot is shorter if keys on it have expired.
+        let must_be_full = page.resume.is_some() && query.bytes_max == AMPLE_BYTES && query.snapshot.is_none();
+        if must_be_full && page.items.len() < query.records_max {
             ctx.invariants.violated("lists", format!("{partition}: {page:?} ends before the limits of {query:?}"));
         }
         self.pages += 1;
@@ -162,9 +199,15 @@ impl Listing {
         items.sort_by(|one, other| query.order(&one.0, &other.0));
         items.truncate(*limit);
         let matters = |resume: &Bytes| items.get(*limit - 1).is_none_or(|(last, _)| query.order(resume, last).is_lt());
-        self.requests.extend(page.resume.filter(matters).map(|resume| (partition, query.continued(&resume))));
+        if let Some(next) = page.resume.filter(matters).map(|resume| query.continued(&resume)) {
+            self.requests.push((partition, next.clone()));
+            // Gives up the keys that it has passed.
+            if query.snapshot.is_some() && ctx.random.chance(500) {
+                self.requests.push((partition, RangeQuery { purpose: RangePurpose::Keep, ..next }));
+            }
+        }
         // P75 (lists): only a single page needs no second round.
-        if self.requests.is_empty() && self.pages > 1 {
+        if self.requests.is_empty() && self.pages > 1 && query.snapshot.is_none() {
             let check = RangeQuery::new(self.deciding_range(), RangePurpose::Check);
             for partition in self.positions.keys() {
                 self.requests.insert(ctx.random.index(self.requests.len() + 1), (*partition, check.clone()));
@@ -181,7 +224,9 @@ impl Listing {
     /// Has the list judged. Most lists of a hash tag are followed by a transaction.
     fn finish(mut self, ctx: &mut Context) -> Option<Operation> {
         ctx.counts.lists += 1;
-        ctx.counts.checked_lists += u64::from(self.pages > 1);
+        ctx.counts.checked_lists += u64::from(self.pages > 1 && self.listed.opened.is_none());
+        ctx.counts.snapshot_lists += u64::from(self.listed.opened.is_some());
+        ctx.counts.paused_lists += u64::from(self.pause_ticks > 0);
         ctx.invariants.listed(&mut self.listed);
         let home = self.home.filter(|_| ctx.random.chance(800))?;
         let range = ListedRange::new(self.deciding_range(), self.positions[&home]);
@@ -192,11 +237,14 @@ impl Listing {
 /// Writes a key, which may expire, or deletes it.
 fn mutation(ctx: &mut Context, id: RequestId) -> Operation {
     let (key, value) = (any_key(ctx), Bytes::from(format!("{}.{}", id.client, id.counter)));
-    let lifetime = Lifetime::until(WALL_CLOCK_MS + ctx.now / MS + ctx.random.between(1, 200));
+    let end_ms = WALL_CLOCK_MS + ctx.now / MS + ctx.random.between(1, 200);
     let kind = match ctx.random.below(3) {
         0 => MutationKind::Delete,
         1 => MutationKind::Put(value),
-        _ => MutationKind::PutExpiring { value, lifetime },
+        _ => {
+            ctx.invariants.expiring_value(value.clone(), end_ms);
+            MutationKind::PutExpiring { value, lifetime: Lifetime::until(end_ms) }
+        }
     };
     let partition = ctx.plan.partition_count().partition_of(&key);
     let mutation = Mutation { key, kind, condition: Condition::None, fence: None };

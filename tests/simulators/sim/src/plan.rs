@@ -236,6 +236,7 @@ impl Plan {
             chunk_bytes_max: [1, 60, 400][random.index(3)],
             log_bytes_max: [50, 300, 3_000, 16 << 20][random.index(4)],
             history_bytes_max: [0, 200, 2_000, 256 << 10][random.index(4)],
+            old_values_bytes_max: if fast { 500 } else { 64 << 20 },
         };
         let mut plan = Plan {
             scenario,

@@ -6,7 +6,7 @@
 //! | records of fencing tokens | [`FENCE_RECORDS_MAX`] |
 //! | records of requests | while it remembers a request. Those of a snapshot go with the next entry. |
 //! | the record of boot IDs | one |
-//! | records of transactions, changes in memory, ticks | none |
+//! | records of transactions, changes in memory, ticks, snapshots of readers | none |
 
 use crate::disk::{Disk, PartitionData};
 use crate::node::Node;
@@ -42,6 +42,9 @@ fn is_current(kept: &PartitionData, key: &Bytes, version: Seq) -> bool {
 fn check_replica(replica: &Replica, kept: &PartitionData) -> Result<(), String> {
     if replica.needs_tick() || replica.unapplied_bytes() > 0 {
         return Err("unfinished work".into());
+    }
+    if let Some((id, _)) = replica.range_snapshots().next() {
+        return Err(format!("the snapshot {id}"));
     }
     let is_as_copied = replica.applied().seq <= replica.meta().settled;
     let count = |kind| kept.records.keys().filter(|key| key.kind == kind).count();

@@ -15,9 +15,10 @@ pub(super) struct Run {
     reads: BTreeMap<Bytes, Read>,
     pub(super) ranges: Vec<ListedRange>,
     writes: BTreeMap<Bytes, Write>,
-    /// The key that was read first, and the one that was written first. They choose the transaction's home.
+    /// The keys of `writes`, in the order of their first writes. Watches report them in that order.
+    written: Vec<Bytes>,
+    /// The key that was read first chooses the transaction's home, or else the one that was written first.
     first_read: Option<Bytes>,
-    first_written: Option<Bytes>,
     pub(super) fence: Option<Fence>,
     /// At how many different instants the run has read.
     pub(super) instants: usize,
@@ -113,8 +114,9 @@ impl Run {
     }
 
     pub(super) fn write(&mut self, key: Bytes, write: Write) {
-        self.first_written.get_or_insert_with(|| key.clone());
-        self.writes.insert(key, write);
+        if self.writes.insert(key.clone(), write).is_none() {
+            self.written.push(key);
+        }
     }
 
     pub(super) fn increment(&mut self, key: Bytes, by: i64) -> Result<(), Error> {
@@ -153,7 +155,7 @@ impl Run {
 
     pub(super) fn drop_writes(&mut self) {
         self.writes.clear();
-        self.first_written = None;
+        self.written.clear();
         self.fence = None;
     }
 
@@ -167,8 +169,7 @@ impl Run {
         for (key, read) in beginning_with(self.first_read.as_ref(), &self.reads) {
             conditions.push((key.clone(), unchanged(read.version())));
         }
-        let writes = beginning_with(self.first_written.as_ref(), &self.writes);
-        let then = writes.map(|(key, write)| write.clone().into_step(key.clone())).collect();
+        let then = self.written.iter().map(|key| self.writes[key].clone().into_step(key.clone())).collect();
         Transaction { conditions, then, otherwise: Vec::new(), fence: self.fence.clone() }
     }
 }

@@ -12,7 +12,7 @@ pub enum WatchFrom {
     /// After a position that [`Watch::cursor`](crate::Watch::cursor) or a [list](crate::Listing) returned. If that watch
     /// [still loaded its values](Cursor::lacks_values), this one reports [`WatchEvent::Restarted`] for each partition, and loads them again.
     After(Cursor),
-    /// With the current values ([`WatchEvent::Present`]), followed by every change.
+    /// With the values of one instant ([`WatchEvent::Present`]), followed by every change since.
     Current,
     /// As [`WatchFrom::Current`]. The current values also tell when they expire, which costs the nodes a little more.
     CurrentWithLifetimes,
@@ -46,9 +46,12 @@ pub enum WatchEvent {
         lifetime: Option<Lifetime>,
         /// The key was deleted because its TTL or lease has ended.
         expired: bool,
+        /// The next event belongs to the same transaction. Without a hash tag in the prefix, the parts of a transaction in different
+        /// partitions count as transactions of their own.
+        more: bool,
     },
     /// Changes of this partition were lost, because the watch has fallen far behind, or the cluster was put back to an earlier
-    /// state. Only for a watch that loads current values.
+    /// state. Or the snapshot was lost from which the watch loaded. Only for a watch that loads current values.
     /// Forget everything that was reported about its keys; their current values follow.
     Restarted {
         /// The partition whose changes were lost.

@@ -21,6 +21,7 @@ use types::{ErrorCode, PartitionId, Seq};
 pub struct Watch {
     batches: queue::Receiver,
     pending: Pending,
+    has_whole_transactions: Result<(), Error>,
     /// Reported after the pending events.
     failure: Option<Error>,
     absences: watch::Receiver<Absences>,
@@ -47,12 +48,14 @@ impl Watch {
         batches: queue::Receiver,
         pending: Pending,
         confirmation: Confirmation,
+        has_whole_transactions: Result<(), Error>,
     ) -> Watch {
         let mut tasks = JoinSet::new();
         tasks.spawn(task.run());
         Watch {
             batches,
             pending,
+            has_whole_transactions,
             failure: None,
             absences: confirmation.absences.subscribe(),
             reported: WatchStatus::Loading,
@@ -75,6 +78,33 @@ impl Watch {
             }
             self.wait(None).await;
         }
+    }
+
+    /// The events of the next transaction, in the order of its steps. Any other event comes alone. Safe to cancel.
+    ///
+    /// # Errors
+    /// As [`Watch::next`]; see also [`Watch::check_has_whole_transactions`].
+    pub async fn next_transaction(&mut self) -> Result<Vec<WatchEvent>, Error> {
+        self.check_has_whole_transactions()?;
+        let first = self.next().await?;
+        Ok(self.with_rest_of_transaction(first))
+    }
+
+    /// # Errors
+    /// [`Error::Invalid`] if the watch is of a prefix without a hash tag; [`ErrorCode::Refused`] until the protocol level is 0.8.
+    pub fn check_has_whole_transactions(&self) -> Result<(), Error> {
+        self.has_whole_transactions.clone()
+    }
+
+    /// The events of one entry arrive together, so this never waits.
+    pub(crate) fn with_rest_of_transaction(&mut self, first: WatchEvent) -> Vec<WatchEvent> {
+        let mut events = vec![first];
+        while let Some(WatchEvent::Changed { more: true, .. }) = events.last()
+            && let Some(next) = self.pending.take()
+        {
+            events.push(next);
+        }
+        events
     }
 
     /// As [`Watch::next`], and also reports each change of [`Watch::status`].

@@ -1,4 +1,4 @@
-//! The start of a watch in one partition: its current position, or its current values.
+//! The start of a watch: the current positions of its partitions, or their current values.
 
 use super::cursor::LogPosition;
 use super::events::{EventBatch, WatchEvent};
@@ -9,7 +9,8 @@ use crate::keys::client::Client;
 use crate::keys::outcome::Found;
 use crate::keys::pager::{PageSize, Pager};
 use crate::keys::ranges::RangeReader;
-use crate::keys::scan::PAGE_RECORDS_WITH_LIFETIMES;
+use crate::keys::scan::{PAGE_RECORDS_WITH_LIFETIMES, Scan, ScanItem, ScanOptions};
+use crate::keys::snapshot::Restarts;
 use bytes::Bytes;
 use std::time::Duration;
 use types::limits::PAGE_RECORDS_MAX;
@@ -17,6 +18,10 @@ use types::{BootId, ErrorCode, KeyRange, Page, PageItem, PartitionId, RangePart,
 
 /// The most values that a partition can have to start together with the others.
 const SIZE_TOGETHER: PageSize = PageSize { records: 32, bytes: 16 << 10 };
+
+/// The values of a scan are reported in batches of about this size. Each counts its key, its value and an overhead.
+const BATCH_BYTES: usize = 256 << 10;
+const OVERHEAD_BYTES: usize = 64;
 
 /// A page of initial values: it includes all changes up to `at` of keys up to `end`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -106,6 +111,47 @@ pub(super) async fn start_together(
         started.push((partition, Some(StartPosition::at(page.at, page.boot))));
     }
     Ok(started)
+}
+
+/// Reports the values that a prefix has at one instant, and starts all its partitions there.
+pub(super) async fn start_at_one_instant(
+    client: &Client,
+    partitions: &[PartitionId],
+    (prefix, with_lifetimes): (Bytes, bool),
+    batches: &queue::Sender,
+) -> Result<Vec<(PartitionId, Option<StartPosition>)>, Error> {
+    let mut restarts = Restarts::new(&client.range_reader());
+    loop {
+        let mut scan = client.scan(ScanOptions { prefix: prefix.clone(), with_lifetimes, ..ScanOptions::default() });
+        let mut has_reported = false;
+        let Err(error) = report_scan(&mut scan, batches, &mut has_reported).await else {
+            let start =
+                |(partition, at): (PartitionId, LogPosition)| (partition, Some(StartPosition::at(at.seq, at.boot)));
+            return Ok(scan.positions().into_iter().map(start).collect());
+        };
+        restarts.after(error).await?;
+        for &partition in partitions.iter().filter(|_| has_reported) {
+            report(batches, partition, vec![WatchEvent::Restarted { partition }]).await;
+        }
+    }
+}
+
+async fn report_scan(scan: &mut Scan, batches: &queue::Sender, has_reported: &mut bool) -> Result<(), Error> {
+    loop {
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES
+            && let Some(ScanItem { key, value, version, lifetime }) = scan.next().await?
+        {
+            bytes += OVERHEAD_BYTES + key.len() + value.len();
+            events.push(WatchEvent::Present { key, value, version, lifetime });
+        }
+        if events.is_empty() {
+            return Ok(());
+        }
+        // The batch moves no cursor, so its partition doesn't matter.
+        report(batches, PartitionId::default(), events).await;
+        *has_reported = true;
+    }
 }
 
 /// Starts a partition, however long it is unavailable.

@@ -12,7 +12,10 @@
 //!
 //! # Current values, followed by changes
 //!
-//! A partition is read in pages while it changes. Each page is consistent, but a later page is newer. The watch
+//! The values come from a scan, and so show one instant. The watch subscribes at the positions of that instant.
+//!
+//! A [loose](Client::loose) client reads each partition by itself, and so does a watch of many partitions that has lost the changes
+//! of one. The partition is then read in pages while it changes. Each page is consistent, but a later page is newer. The watch
 //! subscribes to changes after the first page, and skips those that a later page already includes. Each key's value is
 //! thus reported once, followed by each of its changes.
 //!
@@ -112,6 +115,16 @@ impl Client {
         initial_values::next_values(self, partition, after).await
     }
 
+    /// Only tags decide, and never keys that happen to share a partition.
+    fn check_whole_transactions(&self, target: &WatchTarget) -> Result<(), Error> {
+        if matches!(target, WatchTarget::Prefix(prefix) if self.view().partition_count.tag_of_prefix(prefix).is_none())
+        {
+            let advice = "give the keys one, as in \"{config}/\", or take single events";
+            return Err(Error::Invalid(format!("only the watch of a hash tag has whole transactions; {advice}")));
+        }
+        self.check_has_snapshots("a watch of whole transactions")
+    }
+
     fn begin_watch(&self, target: WatchTarget, from: WatchFrom, purpose: Purpose) -> Result<Watch, Error> {
         self.check_outside_function()?;
         target.check()?;
@@ -129,6 +142,8 @@ impl Client {
             _ => None,
         };
 
+        let has_whole_transactions = self.check_whole_transactions(&target);
+
         let (sender, batches) = queue::new();
         let absences = watch::Sender::new(Absences::default());
         let client = self.while_progressing();
@@ -140,7 +155,8 @@ impl Client {
             // The earlier watch ended while it loaded. The program may have kept values that are deleted by now.
             pending.add_restarts(&partitions);
         }
-        Ok(Watch::start(task, batches, pending, Confirmation { client: self.clone(), partitions, absences }))
+        let confirmation = Confirmation { client: self.clone(), partitions, absences };
+        Ok(Watch::start(task, batches, pending, confirmation, has_whole_transactions))
     }
 }
 

@@ -87,7 +87,12 @@ impl Pending {
             self.advance(partition, through);
         }
         let mut events = events.into_iter().peekable();
-        while let Some(event) = events.next() {
+        while let Some(mut event) = events.next() {
+            if let (WatchEvent::Changed { version, more, .. }, Some(WatchEvent::Changed { version: next, .. })) =
+                (&mut event, events.peek())
+            {
+                *more = version == next;
+            }
             let moves_to = complete_through.and_then(|through| position_after(&event, events.peek(), through));
             self.events.push_back(PendingEvent { event, partition, moves_to });
         }

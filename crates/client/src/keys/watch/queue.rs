@@ -129,6 +129,7 @@ mod tests {
             version: Seq(1),
             lifetime: None,
             expired: false,
+            more: false,
         };
         let batch =
             || Ok(EventBatch { partition: PartitionId(1), events: vec![event.clone()], complete_through: None });

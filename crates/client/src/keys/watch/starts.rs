@@ -73,7 +73,23 @@ impl Wanted {
         }
     }
 
+    /// Whether its current values come from one scan.
+    fn loads_at_one_instant(&self) -> bool {
+        let loads_prefix =
+            self.with_current && self.purpose == Purpose::Ordinary && matches!(self.target, WatchTarget::Prefix(_));
+        loads_prefix && self.client.range_reader().seeks_one_instant()
+    }
+
+    /// `ids` are all its partitions.
+    async fn start_at_one_instant(self, ids: Vec<PartitionId>) -> Started {
+        let values = (self.target.names().clone(), self.with_lifetimes);
+        initial_values::start_at_one_instant(&self.client, &ids, values, &self.batches).await
+    }
+
     async fn start_alone(self, id: PartitionId) -> Started {
+        if self.loads_at_one_instant() && self.target.partitions(self.client.view().partition_count).eq([id]) {
+            return self.start_at_one_instant(vec![id]).await;
+        }
         let Wanted { client, target, batches, .. } = &self;
         let position = match self.purpose {
             Purpose::Heads => initial_values::insist(|| initial_values::report_heads(client, id, batches)).await,
@@ -101,15 +117,18 @@ pub(super) struct Positions {
 
 #[derive(Default)]
 pub(super) struct Starts {
+    /// All partitions, if their values come from one scan.
+    at_one_instant: Vec<PartitionId>,
     together: Vec<PartitionId>,
     alone: VecDeque<PartitionId>,
     running: FuturesUnordered<BoxFuture<'static, (Instant, Started)>>,
 }
 
 impl Starts {
-    pub(super) fn new(partitions: Vec<PartitionId>, purpose: Purpose) -> Starts {
+    pub(super) fn new(partitions: Vec<PartitionId>, wanted: &Wanted) -> Starts {
         // The other purposes don't let one partition wait for another that is unavailable.
-        match purpose == Purpose::Ordinary && partitions.len() > 1 {
+        match wanted.purpose == Purpose::Ordinary && partitions.len() > 1 {
+            true if wanted.loads_at_one_instant() => Starts { at_one_instant: partitions, ..Starts::default() },
             true => Starts { together: partitions, ..Starts::default() },
             false => Starts { alone: partitions.into(), ..Starts::default() },
         }
@@ -132,6 +151,10 @@ impl Starts {
             && let Some(id) = self.alone.pop_front()
         {
             self.run(wanted.clone().start_alone(id));
+        }
+        if !self.at_one_instant.is_empty() {
+            let ids = std::mem::take(&mut self.at_one_instant);
+            self.run(wanted.clone().start_at_one_instant(ids));
         }
         if self.running.is_empty() && !self.together.is_empty() {
             let rest = self.together.split_off(self.together.len().min(PARTITIONS_MAX));

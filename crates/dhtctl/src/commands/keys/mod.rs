@@ -4,6 +4,7 @@ pub(crate) mod batch;
 mod cursor_file;
 pub(crate) mod incr;
 pub(crate) mod list;
+pub(crate) mod loose_flag;
 mod prefix_flags;
 pub(crate) mod prefixes;
 pub(crate) mod range;

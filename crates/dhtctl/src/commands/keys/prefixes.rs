@@ -1,5 +1,6 @@
 //! `count` and `delr --prefix`: all keys that begin alike.
 
+use super::loose_flag::{self, LooseFlag};
 use super::prefix_flags::PrefixFlags;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
@@ -19,12 +20,14 @@ pub(crate) struct CountFlags {
     #[command(flatten)]
     prefix: PrefixFlags,
     #[command(flatten)]
+    loose: LooseFlag,
+    #[command(flatten)]
     cluster: ClusterFlags,
 }
 
 pub(crate) async fn count(globals: &GlobalFlags, flags: CountFlags) -> Result<Exit, Failure> {
-    let count =
-        globals.connect_for_keys(&flags.cluster).await?.count(flags.prefix.into_vec()).await.map_err(to_failure)?;
+    let client = flags.loose.apply(globals.connect_for_keys(&flags.cluster).await?);
+    let count = client.count(flags.prefix.into_vec()).await.map_err(loose_flag::failure)?;
     output::print(globals.output, || count.to_string(), || json!({ "count": count }), || vec![count.to_string()])
 }
 
@@ -34,7 +37,7 @@ pub(super) async fn delete(
     prefix: Bytes,
     dry_run: bool,
 ) -> Result<Exit, Failure> {
-    let client = globals.connect_for_keys(cluster).await?;
+    let client = globals.connect_for_keys(cluster).await?.loose();
     let count = if dry_run { client.count(prefix.clone()).await } else { client.delete_prefix(prefix.clone()).await };
     let count = count.map_err(to_failure)?;
     if count == 0 && prefix.ends_with(b"*") {
@@ -57,7 +60,7 @@ pub(super) async fn confirm_deleting_all(globals: &GlobalFlags, cluster: &Cluste
     if !question::is_attended() {
         return Ok(());
     }
-    let count = globals.connect_for_keys(cluster).await?.count(Bytes::new()).await.map_err(to_failure)?;
+    let count = globals.connect_for_keys(cluster).await?.loose().count(Bytes::new()).await.map_err(to_failure)?;
     let (keys, leaders) = (counted(count as usize, "key"), globals.addresses(cluster)?.join(","));
     question::confirm(&format!("The cluster at {leaders} has {keys}.\n"), "delete all keys", "deleted")
 }

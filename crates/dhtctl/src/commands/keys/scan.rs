@@ -1,7 +1,7 @@
 //! `scan` and `ls`: list all keys, or those with a prefix, in order.
 
+use super::loose_flag::{self, LooseFlag};
 use super::prefix_flags::PrefixFlags;
-use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, Lines};
 use crate::terminal::progress::Progress;
@@ -14,8 +14,7 @@ use serde_json::json;
 #[command(
     after_help = "Prints one line per key: the key, a tab and the value. With --output json, each line is an object. With \
                   --output raw, keys and values are printed as they are, even if they contain line breaks.\n\n\
-                  A scan is no snapshot. It includes every key that was written before it began, but changes made during \
-                  the scan may be included or not. dhtctl list shows the keys at one instant."
+                  The keys are those of one instant. If a partition fails over or moves during a long scan, the scan fails."
 )]
 pub(crate) struct ScanFlags {
     #[command(flatten)]
@@ -27,6 +26,8 @@ pub(crate) struct ScanFlags {
     #[arg(long)]
     keys_only: bool,
     #[command(flatten)]
+    loose: LooseFlag,
+    #[command(flatten)]
     cluster: ClusterFlags,
 }
 
@@ -36,18 +37,20 @@ pub(crate) struct LsFlags {
     #[command(flatten)]
     prefix: PrefixFlags,
     #[command(flatten)]
+    loose: LooseFlag,
+    #[command(flatten)]
     cluster: ClusterFlags,
 }
 
 impl From<LsFlags> for ScanFlags {
-    fn from(LsFlags { prefix, cluster }: LsFlags) -> ScanFlags {
-        ScanFlags { prefix, limit: None, keys_only: true, cluster }
+    fn from(LsFlags { prefix, loose, cluster }: LsFlags) -> ScanFlags {
+        ScanFlags { prefix, limit: None, keys_only: true, loose, cluster }
     }
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: ScanFlags) -> Result<Exit, Failure> {
-    let ScanFlags { prefix, limit, keys_only, cluster } = flags;
-    let client = globals.connect_for_keys(&cluster).await?;
+    let ScanFlags { prefix, limit, keys_only, loose, cluster } = flags;
+    let client = loose.apply(globals.connect_for_keys(&cluster).await?);
     let options = ScanOptions { prefix: prefix.into_vec().into(), limit, keys_only, ..ScanOptions::default() };
     let mut scan = client.scan(options);
     let mut lines = Lines::new();
@@ -57,7 +60,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ScanFlags) -> Result<Exit,
         let Ok(Some(item)) = next else {
             // The keys before a failure are valid.
             lines.flush()?;
-            return next.map(|_| Exit::Done).map_err(to_failure);
+            return next.map(|_| Exit::Done).map_err(loose_flag::failure);
         };
         progress.add(1);
         if !lines.line(&line(globals.output, &item, keys_only))? {

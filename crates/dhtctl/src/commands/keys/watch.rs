@@ -22,8 +22,8 @@ const SAVE_EVERY: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "Prints one line per change: `set`, the key and the value, or `deleted` and the key, with tabs in \
-                  between. Current values begin with `present`. With --output json, each line is an object. With --output \
-                  raw, it is only the value.\n\n\
+                  between. Current values begin with `present`. With --output json, each line is an object, which has \
+                  \"more\": true if the next line belongs to the same transaction. With --output raw, it is only the value.\n\n\
                   Every change is printed once. The changes of one key are in order; there is no order between keys.\n\n\
                   Changes are not kept for ever. If those after --from or --cursor are gone, the command fails with \
                   `compacted at …`. It also fails if the cursor is of another cluster or of other keys. Delete the \
@@ -231,9 +231,16 @@ mod tests {
             version: Seq(7),
             lifetime: None,
             expired: false,
+            more: false,
         };
-        let deleted =
-            WatchEvent::Changed { key: "k".into(), value: None, version: Seq(8), lifetime: None, expired: false };
+        let deleted = WatchEvent::Changed {
+            key: "k".into(),
+            value: None,
+            version: Seq(8),
+            lifetime: None,
+            expired: false,
+            more: true,
+        };
         let present =
             WatchEvent::Present { key: "k".into(), value: vec![0xff].into(), version: Seq(6), lifetime: None };
         let text = |format, event: &WatchEvent| line(format, event).map(|line| String::from_utf8(line).unwrap());
@@ -241,7 +248,7 @@ mod tests {
         assert_eq!(text(Format::Table, &deleted).unwrap(), "deleted\tk");
         assert_eq!(text(Format::Table, &present).unwrap(), "present\tk\tbase64:/w==");
         assert_eq!(text(Format::Json, &set).unwrap(), r#"{"event":"set","key":"k","value":"v","version":7}"#);
-        assert_eq!(text(Format::Json, &deleted).unwrap(), r#"{"event":"deleted","key":"k","version":8}"#);
+        assert_eq!(text(Format::Json, &deleted).unwrap(), r#"{"event":"deleted","key":"k","more":true,"version":8}"#);
         assert_eq!(text(Format::Table, &WatchEvent::Watching), None);
     }
 }

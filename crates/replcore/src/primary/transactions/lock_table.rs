@@ -9,7 +9,7 @@
 //! old value is the right one.
 //!
 //! P76 (ranges in transactions): a home also locks the ranges that its transaction has listed, against writers of any key in
-//! them. Those wait under the name of the range's prefix.
+//! them. Those wait under the name of the range's prefix. P97 (pauses): a pause is such a lock too.
 //!
 //! A transaction with a fencing token also locks the token's name. Transactions with the same token share that lock. A
 //! newer token waits for them, because their writes must not follow those of the newer token.
@@ -85,6 +85,11 @@ impl LockTable {
     pub(crate) fn written_in(&self, range: &KeyRange) -> Option<Bytes> {
         let written = self.by_key.iter().filter(|(key, lock)| lock.exclusive.is_some() && range.contains(key));
         written.map(|(key, _)| key).min().cloned()
+    }
+
+    /// The locked keys of a range, in no particular order, each with whether an attempt may write it.
+    pub(crate) fn locked_in(&self, range: &KeyRange) -> impl Iterator<Item = (&Bytes, bool)> {
+        self.by_key.iter().filter(|(key, _)| range.contains(key)).map(|(key, lock)| (key, lock.exclusive.is_some()))
     }
 
     /// Locks a range against writers.

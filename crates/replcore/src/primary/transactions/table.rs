@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
-use types::{AttemptId, GrantQuestion, OnFailure, PartitionId, RequestId, Seq, Stamp, TransactionPart};
+use types::{AttemptId, GrantQuestion, KeyRange, OnFailure, PartitionId, RequestId, Seq, Stamp, Term, TransactionPart};
 
 /// An unfinished transaction, as this partition's primary sees it. For operators.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -296,6 +296,25 @@ impl Transactions {
             }
             self.unlocked.extend(waiters);
         }
+    }
+
+    /// P97 (pauses): locks a range at once, although attempts may hold keys in it. The holder has no age, so other partitions' attempts
+    /// are refused and never wait for it.
+    pub(crate) fn pause(&mut self, home: PartitionId, term: Term, range: KeyRange) -> AttemptId {
+        self.counter += 1;
+        let holder = AttemptId { home, term, counter: self.counter };
+        self.locks.lock_range(holder, range);
+        holder
+    }
+
+    pub(crate) fn end_pause(&mut self, holder: AttemptId) {
+        self.release(holder, &[], None);
+    }
+
+    /// Whether an attempt that may write in the range has waited so long for its home's decision.
+    pub(crate) fn is_stuck_in(&self, range: &KeyRange, ticks: u32) -> bool {
+        let stuck = self.prepared.values().filter(|prepared| prepared.ticks >= ticks);
+        stuck.flat_map(|it| it.record.locked_keys()).any(|(key, exclusive)| exclusive && range.contains(&key))
     }
 
     /// The age of an attempt that holds locks here. `None` if it was locked before this term.

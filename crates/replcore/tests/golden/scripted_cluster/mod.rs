@@ -304,7 +304,7 @@ impl ScriptedCluster {
     }
 
     fn watch(&mut self, node: u64, after: u64, out: &mut String) -> Result<(), String> {
-        let changes = self.replica(node)?.committed_after(Seq(after), usize::MAX);
+        let changes = self.replica(node)?.committed_after(Seq(after), &types::KeyRange::default(), usize::MAX);
         let _ = writeln!(out, "n{node} shows {}", display::changes(&changes));
         Ok(())
     }

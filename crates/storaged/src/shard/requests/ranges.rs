@@ -22,7 +22,7 @@ impl Shard {
         let led: Vec<_> = read.partitions.iter().filter(|(id, _)| *id == request.partition || leads(*id)).collect();
         let left = Duration::from_millis(request.deadline.0.saturating_sub(self.now.0));
         let load = self.context.scan_reader.load();
-        let lane = if read.query.purpose == RangePurpose::Check || read.query.records_max == 0 {
+        let lane = if !read.query.is_for_page() || read.query.records_max == 0 {
             None
         } else if let Some(lane) = load.admit(&read.query, led.len(), left) {
             Some(lane)
@@ -46,6 +46,25 @@ impl Shard {
             }
         }
         here.into_iter().for_each(|(reply_to, part)| self.admit(reply_to, part, None));
+    }
+
+    /// Gives an event to each replica that has snapshots.
+    pub(in crate::shard) fn tell_snapshots(&mut self, event: &Event) {
+        for slot in self.replicas.slots() {
+            if self.replicas.get(slot).is_some_and(|hosted| hosted.replica.range_snapshots().next().is_some()) {
+                self.step(slot, event.clone());
+            }
+        }
+    }
+
+    /// P96 (snapshots of ranges): ends a snapshot if the memory for old values is full.
+    pub(in crate::shard) fn limit_snapshots(&mut self) {
+        if let Some(id) = self.memory.snapshot_to_end(&self.replicas) {
+            tracing::warn!(
+                "a snapshot has ended, because its old values took too much memory; if this happens often, give the node more with --memory"
+            );
+            self.tell_snapshots(&Event::EndSnapshot { id });
+        }
     }
 
     /// The event for one partition. `at` is in the numbers of clients.

@@ -90,7 +90,7 @@ pub(super) async fn watch<T>(load: &SharedLoad, display: &ProgressDisplay, somet
 
 /// Deletes everything that the run has written to an existing cluster.
 pub(super) async fn delete_all(leaders: &[String], prefix: &str) -> Result<(), Error> {
-    let client = &Client::connect(leaders, Options { timeout: CLIENT_TIMEOUT }).await?;
+    let client = &Client::connect(leaders, Options { timeout: CLIENT_TIMEOUT }).await?.loose();
     let scan = client.scan(ScanOptions { prefix: prefix.to_owned().into(), keys_only: true, ..ScanOptions::default() });
     let keys = stream::try_unfold(scan, |mut scan| async move {
         let next = scan.next().await?;

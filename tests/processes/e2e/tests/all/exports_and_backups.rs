@@ -63,8 +63,13 @@ async fn export_and_import(playground: &Playground) -> Result<()> {
     std::fs::write(&partial, &complete[..complete.len() / 2])?;
     std::fs::write(partial.with_added_extension("source"), format!("{} \n", client.view().cluster))?;
     run_refused(&leaders, &format!("export --prefix k {name}"), USAGE, &["another --prefix", "delete it"])?;
-    run(&leaders, &format!("export {name}"), 0)?;
+    run(&leaders, &format!("export --loose {name}"), 0)?;
     ensure!(std::fs::read(&file)? == complete, "the continued export differs");
+    // Otherwise it starts again, because its beginning is of another instant.
+    std::fs::write(&partial, "{\"key\":\"key-050\",\"value\":\"old\"}\n")?;
+    std::fs::write(partial.with_added_extension("source"), format!("{} \n", client.view().cluster))?;
+    ensure!(json(&leaders, &format!("export {name}"))?["exported"] == before.len(), "it has continued");
+    ensure!(std::fs::read(&file)?.split(|b| *b == b'\n').count() == before.len() + 1, "it has kept old lines");
     ensure!(run(&leaders, "export --prefix key-0 --after key-050", 0)?.stdout.split(|b| *b == b'\n').count() == 50);
 
     // What `scan --keys-only --output json` prints must not delete keys.

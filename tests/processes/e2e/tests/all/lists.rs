@@ -107,7 +107,7 @@ async fn short_lists_are_right_in_every_interface() -> Result<()> {
     let cluster = Cluster::start().await?;
     let parts = async {
         namespaces_are_hidden(&cluster).await.context("namespaces")?;
-        a_search_asks_each_node_once(&cluster).await.context("requests")?;
+        a_search_asks_each_node_once_in_each_round(&cluster).await.context("requests")?;
         for prefix in ["a/", "{a}/"] {
             the_command_lists_and_a_watch_continues(&cluster, prefix).await.context(prefix)?;
         }
@@ -140,10 +140,10 @@ async fn namespaces_are_hidden(cluster: &Cluster) -> Result<()> {
 }
 
 /// Guards against a request for each partition. A request may be repeated on a busy machine, so the best of three counts.
-async fn a_search_asks_each_node_once(cluster: &Cluster) -> Result<()> {
+async fn a_search_asks_each_node_once_in_each_round(cluster: &Cluster) -> Result<()> {
     let mut redis = cluster.redis()?;
     for (way, prefix, expected) in
-        [("HTTP", "s/", 3), ("KEYS", "s/", 3), ("HTTP", "{s}/", 1), ("KEYS", "{s}/", 1), ("SCAN", "{s}/", 1)]
+        [("HTTP", "s/", 6), ("KEYS", "s/", 6), ("HTTP", "{s}/", 1), ("KEYS", "{s}/", 1), ("SCAN", "{s}/", 1)]
     {
         let mut counts = Vec::new();
         cluster.put(&format!("{prefix}1"), "v").await?;

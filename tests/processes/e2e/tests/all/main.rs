@@ -38,6 +38,7 @@ mod remembered_viewleaders;
 mod restores;
 mod shared_watch_streams;
 mod sick_servers;
+mod snapshots;
 mod stale_copies;
 mod stopped_clusters;
 mod top_partitions;

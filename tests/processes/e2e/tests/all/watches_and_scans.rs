@@ -342,7 +342,7 @@ async fn begin_with_current(playground: &Playground) -> Result<()> {
     Ok(())
 }
 
-/// Guards against a scan that misses or repeats a key, changes the order, or fails because a node dies.
+/// Guards against a loose scan that misses or repeats a key, changes the order, or fails because a node dies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_scan_returns_all_keys_in_order() -> Result<()> {
@@ -368,7 +368,7 @@ async fn scan(playground: &Playground) -> Result<()> {
     client.delete(name(7), Condition::None).await?;
     // Small pages, so that each partition needs many requests.
     let options = ScanOptions { prefix: "scanned-".into(), memory_bytes_max: 1, ..ScanOptions::default() };
-    let mut scan = client.scan(options);
+    let mut scan = client.clone().loose().scan(options);
     let mut found = Vec::new();
     while let Some(item) = scan.next().await? {
         if found.len() == 500 {

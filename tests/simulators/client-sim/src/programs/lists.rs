@@ -10,7 +10,7 @@ use types::{Condition, ErrorCode, Seq};
 
 /// Each job is under its prefix either as `a/N` or as `b/N`. The second prefix has a hash tag.
 pub(crate) const BOARDS: [&str; 2] = ["jobs/", "{jobs}/"];
-const JOBS: usize = 6;
+pub(super) const JOBS: usize = 6;
 const SEATS: &str = "{seats}/";
 const SEATS_MAX: usize = 2;
 
@@ -49,13 +49,8 @@ pub(crate) async fn move_jobs(process: &Process, board: &str) {
     }
 }
 
-async fn list(process: &Process, options: ListOptions, has_tag: bool) -> Option<Listing> {
-    match process.try_call("a list", process.client.list(options)).await {
-        Ok(listing) => return Some(listing),
-        Err(Error::NotDone { code: ErrorCode::Conflict, .. }) if !has_tag => process.world.count("restless lists"),
-        Err(error) => process.failed("progress", &format!("a list: {error}")),
-    }
-    None
+async fn list(process: &Process, options: ListOptions) -> Option<Listing> {
+    process.call("a list", process.client.list(options)).await
 }
 
 /// P75 (lists): each list has every job once, in order.
@@ -64,7 +59,7 @@ pub(crate) async fn list_jobs(process: &Process, board: &'static str) {
         let (is_descending, options) = (process.world.below(2) == 0, ListOptions::prefix(board));
         let options = if is_descending { options.descending() } else { options };
         let options = if process.world.below(2) == 0 { options.limit(JOBS) } else { options };
-        if let Some(Listing { items, .. }) = list(process, options, board == BOARDS[1]).await {
+        if let Some(Listing { items, .. }) = list(process, options).await {
             let keys: Vec<_> = items.into_iter().map(|item| item.key).collect();
             let mut jobs: Vec<_> = keys.iter().map(|key| usize::from(key[key.len() - 1] - b'0')).collect();
             jobs.sort_unstable();
@@ -95,7 +90,7 @@ pub(crate) async fn take_seats(process: &Process, is_wide: bool) {
         if others.await.is_some_and(|others| others < SEATS_MAX) {
             process.world.count("seats");
         }
-        let taken = list(process, SEATS.into(), true).await.map_or(0, |listing| listing.items.len());
+        let taken = list(process, SEATS.into()).await.map_or(0, |listing| listing.items.len());
         if taken > SEATS_MAX {
             process.violated("no phantoms", &format!("{taken} programs have one of {SEATS_MAX} seats"));
         }
@@ -108,7 +103,7 @@ pub(crate) async fn take_seats(process: &Process, is_wide: bool) {
 pub(crate) async fn follow_a_list(process: &Process, board: &'static str) {
     let has_tag = board == BOARDS[1];
     process.world.pause(0, 4000).await;
-    let Some(Listing { items, cursor, .. }) = list(process, board.into(), has_tag).await else { return };
+    let Some(Listing { items, cursor, .. }) = list(process, board.into()).await else { return };
     let mut cache: BTreeMap<Bytes, Seq> = items.into_iter().map(|item| (item.key, item.version)).collect();
     let Ok(mut watch) = process.client.watch(WatchTarget::Prefix(board.into()), WatchFrom::After(cursor)) else {
         return;
@@ -130,7 +125,7 @@ pub(crate) async fn follow_a_list(process: &Process, board: &'static str) {
         }
         closed_at = closed_at.or((!process.goes_on()).then(Instant::now));
     }
-    let Some(Listing { items, .. }) = list(process, board.into(), has_tag).await else { return };
+    let Some(Listing { items, .. }) = list(process, board.into()).await else { return };
     if !items.into_iter().map(|item| (item.key, item.version)).eq(cache.clone()) {
         process.violated("watches", &format!("a cache has ended with {cache:?}"));
     }

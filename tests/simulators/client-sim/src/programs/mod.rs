@@ -6,6 +6,7 @@ mod ledger;
 pub(crate) mod lists;
 pub(crate) mod locks;
 mod process;
+pub(crate) mod snapshots;
 pub(crate) mod watches;
 
 pub(crate) use ledger::Ledger;

@@ -93,6 +93,7 @@ impl Partition {
                     version: Seq(through),
                     lifetime: entry.as_ref().and_then(|entry| entry.lifetime),
                     expired: false,
+                    more: false,
                 }
             }));
         }

@@ -1,4 +1,5 @@
 //! P75 (lists): a list equals the store at one instant between its call and its answer.
+//! P96 (snapshots of ranges): all pages of a snapshot equal the store at one instant of its opening.
 //! P76 (ranges in transactions): a transaction takes effect only if its list has stayed the same until then.
 //!
 //! The judge keeps every state that the listed keys have had, across all partitions. A transaction changes all its keys at once,
@@ -6,7 +7,7 @@
 
 use super::site::Verdict;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{Batch, Entry, RangeQuery, RecordKind, RequestId, TransactionOutcome};
 
 /// What the keys of lists begin with. Only listers write them.
@@ -24,6 +25,10 @@ pub(crate) struct Listed {
     pub(crate) items: Vec<(Bytes, Option<Bytes>)>,
     /// The instant of the call. Once the list is judged, the last instant before the answer at which it was true.
     pub(crate) instant: usize,
+    /// If it was read in a snapshot: the instant at which that was open.
+    pub(crate) opened: Option<usize>,
+    /// P31 (expired keys): the values whose TTL was over by then. The snapshot may lack them although they are deleted later.
+    pub(crate) expired: BTreeSet<Bytes>,
 }
 
 impl Listed {
@@ -32,7 +37,9 @@ impl Listed {
         let is_within = |key: &Bytes| {
             key.starts_with(&range.prefix) && *key >= range.start && range.end.as_ref().is_none_or(|end| key < end)
         };
-        let items = store.iter().filter(|(key, _)| is_within(key));
+        let is_left_out =
+            |key, value| self.expired.contains(value) && !self.items.iter().any(|(listed, _)| listed == key);
+        let items = store.iter().filter(|(key, value)| is_within(key) && !is_left_out(*key, *value));
         let items = items.map(|(key, value)| (key.clone(), (!names_only).then(|| value.clone())));
         if *descending { items.rev().take(self.limit).collect() } else { items.take(self.limit).collect() }
     }
@@ -44,11 +51,23 @@ pub(super) struct Lists {
     stores: Vec<BTreeMap<Bytes, Bytes>>,
     /// What each transaction writes, and the list that it depends on.
     transactions: BTreeMap<RequestId, (Vec<Write>, Option<Listed>)>,
+    /// The values that have a TTL, each with its end.
+    ends_ms: BTreeMap<Bytes, u64>,
 }
 
 impl Lists {
     pub(super) fn new() -> Lists {
-        Lists { stores: vec![BTreeMap::new()], transactions: BTreeMap::new() }
+        Lists { stores: vec![BTreeMap::new()], transactions: BTreeMap::new(), ends_ms: BTreeMap::new() }
+    }
+
+    pub(super) fn expiring(&mut self, value: Bytes, end_ms: u64) {
+        self.ends_ms.insert(value, end_ms);
+    }
+
+    pub(super) fn opened(&self, listed: &mut Listed, now_ms: u64) {
+        listed.opened = Some(self.instant());
+        listed.expired =
+            self.ends_ms.iter().filter(|(_, end_ms)| **end_ms <= now_ms).map(|(value, _)| value.clone()).collect();
     }
 
     pub(super) fn instant(&self) -> usize {
@@ -94,7 +113,7 @@ impl Lists {
 
     /// Finds the instant of a list that has just been answered.
     pub(super) fn listed(&self, listed: &mut Listed) -> Verdict {
-        let during = &self.stores[listed.instant..];
+        let during = &self.stores[listed.instant..=listed.opened.unwrap_or(self.instant())];
         let found = during.iter().rposition(|store| listed.expected(store) == listed.items);
         listed.instant += found.ok_or_else(|| format!("{listed:?} shows none of {during:?}"))?;
         Ok(())

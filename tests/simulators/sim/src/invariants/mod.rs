@@ -265,6 +265,16 @@ impl Invariants {
         self.lists.instant()
     }
 
+    /// A client sends a value for the keys of lists that has a TTL.
+    pub(crate) fn expiring_value(&mut self, value: Bytes, end_ms: u64) {
+        self.lists.expiring(value, end_ms);
+    }
+
+    /// A client has opened the snapshot in which it will read this list.
+    pub(crate) fn opened(&self, listed: &mut Listed, now_ms: u64) {
+        self.lists.opened(listed, now_ms);
+    }
+
     /// A client has completed a list.
     pub(crate) fn listed(&mut self, listed: &mut Listed) {
         if let Err(what) = self.lists.listed(listed) {

@@ -85,7 +85,7 @@ impl Node {
         if replica.confirms_from() != confirmed_before {
             process.promises.0 += 1;
         }
-        let shown = self.shown(&effects);
+        let shown = self.shown(partition, &effects, time);
         let gone = |effect: &Effect| if let Effect::ReportKeysGone { lease } = effect { Some(*lease) } else { None };
         let cleared: Vec<LeaseId> = effects.iter().filter_map(gone).collect();
         for effect in effects {
@@ -97,20 +97,26 @@ impl Node {
         let Some(process) = &self.process else { return };
         let site = site(self.machine, process.start, partition, &ctx.disks, &ctx.machine_of, &ctx.lost);
         ctx.invariants.stepped(ctx.now, site, &process.replicas[partition.0 as usize]);
-        shown.into_iter().for_each(|(key, version)| ctx.invariants.shown(site, key, version, time));
+        shown.into_iter().for_each(|(key, version, time)| ctx.invariants.shown(site, key, version, time));
         cleared.into_iter().for_each(|lease| ctx.invariants.keys_gone(site, lease));
     }
 
-    /// The versions of keys that these effects show to readers.
-    fn shown(&self, effects: &[Effect]) -> Vec<(Bytes, Seq)> {
+    /// The versions of keys that these effects show to readers, each with a time at which it must not have expired. For lists and
+    /// snapshots, that is when they began.
+    fn shown(&self, partition: PartitionId, effects: &[Effect], now: types::Time) -> Vec<(Bytes, Seq, types::Time)> {
         let mut shown = Vec::new();
         for effect in effects {
             let (Effect::Reply { handle, answer }, Some(process)) = (effect, &self.process) else { continue };
             match (process.requests.get(handle).map(|request| &request.body), answer) {
                 (Some(RequestBody::Get(key) | RequestBody::VouchedGet(key, _)), Answer::Found(record)) => {
-                    shown.push((key.clone(), record.seq));
+                    shown.push((key.clone(), record.seq, now));
                 }
-                (_, Answer::Page(page)) => shown.extend(page.items.iter().map(|item| (item.name.clone(), item.seq))),
+                (Some(RequestBody::Range(query, _)), Answer::Page(page)) => {
+                    let opened = query.snapshot.and_then(|id| process.opened_at_ms.get(&(partition, id)));
+                    let began = opened.or_else(|| process.listed_at_ms.get(handle));
+                    let time = began.map_or(now, |ms| types::Time::exactly(now.earliest_ms.min(*ms)));
+                    shown.extend(page.items.iter().map(|item| (item.name.clone(), item.seq, time)));
+                }
                 _ => {}
             }
         }

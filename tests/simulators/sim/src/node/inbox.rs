@@ -168,6 +168,9 @@ impl Node {
                     if self.replica(partition).and_then(Replica::oldest_request).is_some_and(|oldest| oldest < before) {
                         one(self, ctx, partition, Event::Forget { before });
                     }
+                    if self.replica(partition).is_some_and(|replica| replica.range_snapshots().next().is_some()) {
+                        one(self, ctx, partition, Event::AgeSnapshots);
+                    }
                 }
             }
             NodeInput::PeerUp(peer) => {
@@ -238,6 +241,8 @@ impl Node {
     pub(super) fn begin(&mut self, ctx: &mut Context, request: Request) {
         let forget_before = Stamp(self.now_ms(ctx).saturating_sub(ctx.plan.request_memory_ms));
         let vouched_get = self.vouched_get(ctx, &request);
+        // A node knows the time only once it is accepted.
+        let arrived_ms = if self.is_accepted() { self.time(ctx).earliest_ms } else { 0 };
         let Some(process) = &mut self.process else { return };
         if process.accepted_at.is_none() {
             return self.answer(ctx, &request, Answer::Error(ErrorCode::Unavailable));
@@ -256,7 +261,14 @@ impl Node {
         let event = match &request.body {
             RequestBody::Get(key) => Event::read(handle, key.clone(), None),
             RequestBody::VouchedGet(key, term) => Event::read(handle, key.clone(), Some(*term)),
-            RequestBody::Range(query, at) => Event::read_range(handle, query.clone(), *at),
+            RequestBody::Range(query, at) => {
+                if let Some(id) = query.snapshot {
+                    process.opened_at_ms.entry((partition, id)).or_insert(arrived_ms);
+                } else if query.purpose == types::RangePurpose::List {
+                    process.listed_at_ms.insert(handle, arrived_ms);
+                }
+                Event::read_range(handle, query.clone(), *at)
+            }
             RequestBody::Mutate { id, stamp, mutation } => {
                 let (id, stamp, mutation) = (*id, *stamp, mutation.clone());
                 let digest = RequestDigest::of_mutation(&mutation);

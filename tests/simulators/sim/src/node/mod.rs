@@ -67,6 +67,9 @@ struct RunningProcess {
     /// The last view that the replicas have heard of.
     told_view: Option<Arc<View>>,
     requests: BTreeMap<RequestHandle, Request>,
+    /// P31 (expired keys): the time that had certainly come when each list arrived, and each snapshot.
+    listed_at_ms: BTreeMap<RequestHandle, u64>,
+    opened_at_ms: BTreeMap<(PartitionId, types::RangeSnapshotId), u64>,
     handles: u64,
     serving: BTreeMap<PartitionId, Term>,
     /// P17 (confirmed reads): what this node asks others, and what it answers them.
@@ -169,6 +172,8 @@ impl Node {
             writing_view: Epoch(0),
             told_view: None,
             requests: BTreeMap::new(),
+            listed_at_ms: BTreeMap::new(),
+            opened_at_ms: BTreeMap::new(),
             handles: start << 32,
             serving: BTreeMap::new(),
             rounds: NodeRounds::default(),

@@ -7,7 +7,7 @@ use crate::events::{NodeInput, ProcessEvent, Subscription, WorldEvent};
 use crate::network::Endpoint;
 use bytes::Bytes;
 use replcore::ChangesError;
-use types::{Expiry, Lifetime, PartitionId, Seq};
+use types::{Expiry, KeyRange, Lifetime, PartitionId, Seq};
 
 /// When to propose the deletion of an expired key again.
 const AGAIN: Micros = 50 * MS;
@@ -30,7 +30,7 @@ impl Node {
             }
             loop {
                 let bytes_max = [1, 60, 1000][ctx.random.index(3)];
-                let fed = replica.committed_after(told.after, bytes_max).and_then(|fed| {
+                let fed = replica.committed_after(told.after, &KeyRange::default(), bytes_max).and_then(|fed| {
                     // P84 (cursors know their history): a watcher that is refused in vain never reaches the end.
                     let fits = replica.continues(told.after, told.boot);
                     fits.then(|| (fed, replica.boot())).ok_or(ChangesError::Diverged(replica.boot()))

@@ -37,9 +37,10 @@ fn twenty_seeds_keep_the_promises_of_availability() {
 
 /// Guards against half a transaction in a list, against phantoms, and against lists and ranges that never succeed.
 #[test]
-fn sixty_seeds_keep_the_rules_of_ranges() {
+fn a_hundred_seeds_keep_the_rules_of_ranges() {
     let mut all = Counts::default();
-    for seed in 0..60 {
+    // In 423, a fenced delete finds nothing to delete because of an entry that is not committed (P86, exact fences).
+    for seed in (0..99).chain([423]) {
         let report = sim::run(seed, Some(Scenario::Ranges), TraceDetail::Nothing);
         if let Some(violation) = report.violation {
             panic!(
@@ -50,6 +51,7 @@ fn sixty_seeds_keep_the_rules_of_ranges() {
         all = all.plus(report.counts);
     }
     assert!(all.lists > 1_000 && all.checked_lists > 400 && all.range_transactions > 300, "{all:?}");
+    assert!(all.snapshot_lists > 200 && all.paused_lists > 100 && all.lost_snapshots > 10, "{all:?}");
 }
 
 /// Guards against a source of randomness other than the seed: a clock, an address, the order of a hash table.

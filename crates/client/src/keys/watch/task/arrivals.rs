@@ -130,5 +130,5 @@ fn to_event(change: v1::WatchedChange, wanted: &Wanted) -> WatchEvent {
     } else {
         wire::lifetimes::lifetime_from_wire(ttl_ms, lease)
     };
-    WatchEvent::Changed { key, value, version: Seq(version), lifetime, expired }
+    WatchEvent::Changed { key, value, version: Seq(version), lifetime, expired, more: false }
 }

@@ -80,7 +80,7 @@ impl WatchTask {
             connections: Connections::new(wanted.purpose.rank()),
             last_number: 0,
             never_started: to_start.len(),
-            starts: Starts::new(to_start, wanted.purpose),
+            starts: Starts::new(to_start, &wanted),
             reporter: Reporter::new(wanted.batches.clone(), absences, Lag::of_resumed(&started)),
             unsubscribed: started.into_iter().map(|id| (id, Instant::now())).collect(),
             view,

@@ -3,7 +3,8 @@
 mod partial_file;
 mod stopped;
 
-use crate::connection::client_errors::{namespace_failure, to_failure};
+use crate::commands::keys::loose_flag::{self, LooseFlag, is_lost_snapshot};
+use crate::connection::client_errors::namespace_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Lines, counted};
 use crate::terminal::progress::Progress;
@@ -20,17 +21,20 @@ use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use stopped::StoppedCluster;
-use types::namespaces;
+use types::{ProtocolLevel, namespaces};
+
+/// How often an export to a file starts again after its snapshot was lost.
+const RESTARTS_MAX: u32 = 3;
 
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "Each line is a key: {\"key\":\"a\",\"value\":\"1\"}. Bytes that are not UTF-8 are written as {\"base64\":\"…\"}, and a \
     value that expires has its remaining time to live in ttl_ms. dhtctl import reads such lines.\n\n\
-    If an export to a file fails, run it again within an hour to continue it. The keys are in order, so an export to standard \
-    output continues with --after and its last key.\n\n\
-    The result has every key that was written before the export began. Changes made meanwhile may be included or not, even \
-    half of a transaction. dhtctl backup copies all keys as they were at one instant. The keys of etcd namespaces are left \
-    out, unless --prefix begins with _etcd/. The command names those namespaces.\n\n\
+    The result shows all keys as they were at one instant. If a partition fails over or moves meanwhile, an export to a file starts \
+    again, up to three times.\n\n\
+    With --loose, it has every key that was written before it began, and may have later changes. If such an export to a file fails, \
+    run it again within an hour to continue it. One to standard output continues with --after and its last key.\n\n\
+    The keys of etcd namespaces are left out, unless --prefix begins with _etcd/. The command names those namespaces.\n\n\
     With --from-dir, nothing has to run, nothing in the directories changes, and namespaces are included. TMPDIR needs room for a copy of their stores. \
     The exit code is 4 if the directories are no majority for some partitions, which are then named."
 )]
@@ -46,6 +50,8 @@ pub(crate) struct ExportFlags {
     /// Read the data directory of a stopped storage node instead of a running cluster. Repeat it for each node.
     #[arg(long, value_name = "DIR")]
     from_dir: Vec<PathBuf>,
+    #[command(flatten)]
+    loose: LooseFlag,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
@@ -83,14 +89,13 @@ impl Source {
         }
     }
 
-    /// `advice` tells how to continue after a failure of the cluster.
-    async fn next(&mut self, advice: impl FnOnce() -> String) -> Result<Option<KeyLine>, Failure> {
-        let item = match self {
-            Source::Running(_, scan) => scan.next().await.map_err(to_failure),
-            Source::Stopped(stopped) => return stopped.next(),
-        };
+    /// The inner error is a failure of the cluster.
+    async fn next(&mut self) -> Result<Result<Option<KeyLine>, client::Error>, Failure> {
         let line = |ScanItem { key, value, lifetime, .. }| KeyLine { key, value: Some(value), lifetime, version: None };
-        item.map(|item| item.map(line)).map_err(|Failure { exit, message }| Failure::new(exit, message + &advice()))
+        match self {
+            Source::Running(_, scan) => Ok(scan.next().await.map(|item| item.map(line))),
+            Source::Stopped(stopped) => stopped.next().map(Ok),
+        }
     }
 
     fn finish(&self) -> Result<Exit, Failure> {
@@ -101,17 +106,28 @@ impl Source {
     }
 }
 
+/// `advice` tells how to continue.
+fn failure(error: client::Error, advice: Option<String>) -> Failure {
+    let Failure { exit, message } = loose_flag::failure(error);
+    Failure::new(exit, message + &advice.unwrap_or_default())
+}
+
 pub(crate) async fn run(globals: &GlobalFlags, flags: ExportFlags) -> Result<Exit, Failure> {
-    let ExportFlags { file, prefix, after, from_dir, cluster } = flags;
+    let ExportFlags { file, prefix, after, from_dir, loose, cluster } = flags;
     let prefix = Bytes::from(prefix.into_vec());
     let (mut source, origin) = if from_dir.is_empty() {
-        let client = globals.connect_for_keys(&cluster).await?;
+        let client = loose.apply(globals.connect_for_keys(&cluster).await?);
         let (origin, scan) = (client.view().cluster.to_string(), scan(&client, prefix.clone(), Bytes::new()));
         (Source::Running(client, scan), origin)
     } else {
         let stopped = StoppedCluster::open(&from_dir, prefix.clone())?;
         let origin = format!("{} {from_dir:?}", stopped.cluster());
         (Source::Stopped(Box::new(stopped)), origin)
+    };
+    // The rest of an export can't be read at the instant of its beginning.
+    let can_continue = match &source {
+        Source::Running(client, _) => loose.loose || client.view().level < ProtocolLevel::V0_8,
+        Source::Stopped(_) => true,
     };
     let left_out = source.hidden_namespaces(&prefix).await?;
     if !left_out.is_empty() {
@@ -120,14 +136,32 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ExportFlags) -> Result<Exi
     }
     let Some(file) = file.filter(|file| file.as_os_str() != "-") else {
         source.continue_after(prefix, after.unwrap_or_default().into_vec().into());
-        return to_stdout(&mut source).await;
+        return to_stdout(&mut source, can_continue).await;
     };
     let mut partial = PartialFile::open(&file, &format!("{origin} {}\n", prefix.escape_ascii()))?;
+    if !can_continue {
+        partial.start_again()?;
+    }
     if let Some(after) = partial.last_key.clone() {
         output::note(&format!("continuing {} after {}", partial.path.display(), output::text_bytes(&after)));
-        source.continue_after(prefix, after);
+        source.continue_after(prefix.clone(), after);
     }
-    let count = to_file(&mut source, &mut partial).await?;
+    let mut restarts = 0;
+    let count = loop {
+        match to_file(&mut source, &mut partial).await? {
+            Ok(count) => break count,
+            Err(error) if is_lost_snapshot(&error) && restarts < RESTARTS_MAX => restarts += 1,
+            Err(error) => {
+                return Err(failure(
+                    error,
+                    can_continue.then(|| "; run the same command again to continue".to_owned()),
+                ));
+            }
+        }
+        output::note("a node has lost the export's snapshot; starting again");
+        partial.start_again()?;
+        source.continue_after(prefix.clone(), Bytes::new());
+    };
     partial.complete()?;
     let name = file.display();
     output::print(
@@ -139,29 +173,33 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ExportFlags) -> Result<Exi
     source.finish()
 }
 
-/// Returns how many keys were added.
-async fn to_file(source: &mut Source, file: &mut PartialFile) -> Result<usize, Failure> {
+/// Returns how many keys were added, or how the cluster has failed.
+async fn to_file(source: &mut Source, file: &mut PartialFile) -> Result<Result<usize, client::Error>, Failure> {
     let progress = Progress::of_keys();
     let mut count = 0;
-    while let Some(line) = source.next(|| "; run the same command again to continue".to_owned()).await? {
+    loop {
+        let next = source.next().await?;
+        let Ok(Some(line)) = next else { return Ok(next.map(|_| count)) };
         file.add(&line.to_line())?;
         count += 1;
         progress.add(1);
     }
-    Ok(count)
 }
 
-async fn to_stdout(source: &mut Source) -> Result<Exit, Failure> {
+async fn to_stdout(source: &mut Source, can_continue: bool) -> Result<Exit, Failure> {
     let progress = if std::io::stdout().is_terminal() { Progress::hidden() } else { Progress::of_keys() };
     let mut lines = Lines::new();
     let mut last: Option<Bytes> = None;
     loop {
-        let advice = |key: &Bytes| format!("; continue with --after {}", output::text_bytes(key));
-        let next = source.next(|| last.as_ref().map(advice).unwrap_or_default()).await;
-        let Ok(Some(line)) = next else {
+        let next = source.next().await;
+        let Ok(Ok(Some(line))) = next else {
             // The keys before a failure are valid.
             lines.flush()?;
-            return next.and_then(|_| source.finish());
+            let advice = last
+                .filter(|_| can_continue)
+                .map(|key| format!("; continue with --after {}", output::text_bytes(&key)));
+            next?.map_err(|error| failure(error, advice))?;
+            return source.finish();
         };
         if !lines.line(line.to_line().trim_end().as_bytes())? {
             return Ok(Exit::Done);

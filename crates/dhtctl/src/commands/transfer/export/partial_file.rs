@@ -57,6 +57,15 @@ impl PartialFile {
         Ok(PartialFile { name: name.to_owned(), path, file: BufWriter::with_capacity(256 << 10, file), last_key })
     }
 
+    /// Drops all lines.
+    pub(super) fn start_again(&mut self) -> Result<(), Failure> {
+        self.last_key = None;
+        self.file
+            .rewind()
+            .and_then(|()| self.file.get_ref().set_len(0))
+            .map_err(|error| cannot_write(&self.path, &error))
+    }
+
     pub(super) fn add(&mut self, line: &str) -> Result<(), Failure> {
         self.file.write_all(line.as_bytes()).map_err(|error| cannot_write(&self.path, &error))
     }

@@ -26,7 +26,7 @@ impl Taken {
     /// Looks as far as a run with `count` keys needs names. An empty value has no pattern, so it counts as a benchmark's only
     /// if `value_bytes` is 0.
     pub(super) async fn find(client: &Client, count: u64, value_bytes: u32) -> Result<Taken, Error> {
-        let mut scan = client.scan(ScanOptions { prefix: PREFIX.into(), ..ScanOptions::default() });
+        let mut scan = client.clone().loose().scan(ScanOptions { prefix: PREFIX.into(), ..ScanOptions::default() });
         let mut taken = BTreeSet::new();
         while let Some(item) = scan.next().await? {
             let end = count.saturating_add(taken.len() as u64);

@@ -15,8 +15,6 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use types::Seq;
 
-/// A list without a tag needs a moment in which its keys rest. No move begins in the first part of each second.
-const STANDSTILL_US: u64 = 300_000;
 const COUNTERS: usize = 3;
 
 pub(super) struct Jobs {
@@ -97,9 +95,6 @@ impl Jobs {
     pub(super) async fn shift(&self, mut worker: WorkloadClient) {
         let mut pace = Pace::new();
         while pace.next(&mut worker).await {
-            if !self.has_tag && worker.load.now_us() % 1_000_000 < STANDSTILL_US {
-                continue;
-            }
             let job = worker.random.below(JOBS);
             let counter = self.counters.get(worker.random.below(2 * COUNTERS));
             let is_listing = self.has_tag && worker.random.percent(30);

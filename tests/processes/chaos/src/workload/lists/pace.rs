@@ -9,7 +9,7 @@ const REST: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(120));
 const SLOWDOWN_MAX: Duration = Duration::from_secs(1);
 
 /// A task also pauses for twice the time of its last operation. Otherwise, on a slow machine, all transactions would race all the
-/// time, and the keys would never rest.
+/// time.
 pub(super) struct Pace {
     operation_began: Instant,
 }
