@@ -24,20 +24,10 @@ def register(db: ringleader.Client, name: bytes, address: bytes) -> None:
 
 
 def follow(db: ringleader.Client) -> Iterator[dict[bytes, bytes]]:
-    while True:
-        listing = db.list(SERVICES)
-        cache = {item.key: item.value for item in listing}
-        yield cache
-        try:
-            with db.watch(prefix=SERVICES, after=listing.cursor) as watch:
-                for event in watch:
-                    if event.value is None:
-                        del cache[event.key]
-                    else:
-                        cache[event.key] = event.value
-                    yield cache
-        except ringleader.CompactedError:
-            continue  # It has fallen too far behind, so it lists again.
+    with db.cache(SERVICES) as cache:
+        yield cache.copy()
+        while cache.wait():
+            yield cache.copy()
 
 
 if __name__ == "__main__":

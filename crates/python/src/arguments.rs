@@ -1,6 +1,6 @@
 //! Arguments and results as Python has them. A `Vec<u8>` is `bytes` there.
 
-use client::{ListOptions, ScanItem};
+use client::{Found, ListOptions, Listing, ScanItem, ScanOptions};
 use pyo3::prelude::*;
 use types::{Condition, Seq};
 
@@ -8,6 +8,10 @@ use types::{Condition, Seq};
 pub(crate) type LifetimeArgument = (Option<u64>, Option<u64>);
 /// The prefix, `after`, `before`, the limit, `descending` and `keys_only`.
 pub(crate) type ListArguments = (Vec<u8>, Vec<u8>, Option<Vec<u8>>, Option<usize>, bool, bool);
+/// The prefix, `after`, the limit and `keys_only`.
+pub(crate) type ScanArguments = (Vec<u8>, Vec<u8>, Option<u64>, bool);
+/// A value and its version.
+pub(crate) type Versioned = Option<(Vec<u8>, u64)>;
 /// A key, its value and its version.
 pub(crate) type Item = (Vec<u8>, Vec<u8>, u64);
 
@@ -38,4 +42,17 @@ pub(crate) fn list_options((prefix, after, before, limit, descending, keys_only)
 
 pub(crate) fn item(ScanItem { key, value, version, .. }: ScanItem) -> Item {
     (key.into(), value.into(), version.0)
+}
+
+pub(crate) fn scan_options((prefix, after, limit, keys_only): ScanArguments) -> ScanOptions {
+    ScanOptions { prefix: prefix.into(), after: after.into(), limit, keys_only, ..Default::default() }
+}
+
+pub(crate) fn versioned(found: Option<Found>) -> Versioned {
+    found.map(|found| (found.value.into(), found.version.0))
+}
+
+/// The items and the cursor.
+pub(crate) fn listing(Listing { items, cursor, .. }: Listing) -> (Vec<Item>, String) {
+    (items.into_iter().map(item).collect(), cursor.to_string())
 }

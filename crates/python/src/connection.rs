@@ -1,18 +1,23 @@
 //! One client of one process, with its runtime.
 
-use crate::arguments::{ConditionArgument, LifetimeArgument, ListArguments, condition, item, list_options};
+use crate::arguments::{
+    ConditionArgument, LifetimeArgument, ListArguments, ScanArguments, condition, list_options, listing, scan_options,
+    versioned,
+};
+use crate::cache::Cache;
 use crate::call::{Call, lock};
 use crate::errors::{ConditionFailedError, InvalidError, exception};
 use crate::fences::{FenceArgument, Fences};
 use crate::lease::Lease;
 use crate::scan::Scan;
+use crate::snapshot::Snapshot;
 use crate::transaction::Run;
 use crate::unforked::Unforked;
 use crate::watch::Watch;
 use bytes::Bytes;
 use client::{
-    Client, Connector, Coordination, DeleteOutcome, Error, Found, Leaders, LockRequest, Options, PutOutcome,
-    ScanOptions, Sender, Token, Ttl, WatchTarget,
+    Client, Connector, Coordination, DeleteOutcome, Error, Leaders, LockRequest, Options, PutOutcome, Sender, Token,
+    Ttl, WatchTarget,
 };
 use pyo3::prelude::*;
 use std::sync::{Arc, Mutex};
@@ -21,13 +26,6 @@ use tls::Credentials;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::OnceCell;
 use types::{Condition, LeaseId, Seq};
-
-/// As Python has them. A `Vec<u8>` is `bytes` there.
-type Versioned = Option<(Vec<u8>, u64)>;
-
-fn versioned(found: Option<Found>) -> Versioned {
-    found.map(|found| (found.value.into(), found.version.0))
-}
 
 fn condition_failed(version: Option<Seq>) -> PyErr {
     ConditionFailedError::new_err(match version {
@@ -70,6 +68,11 @@ impl Cluster {
         let late = Error::NoViewleader { addresses: self.leaders.viewleaders().join(","), why };
         let patience = self.timeout.saturating_add(Duration::from_secs(1));
         tokio::time::timeout(patience, connect).await.unwrap_or(Err(late)).map_err(exception)
+    }
+
+    async fn reader(&self, loose: bool) -> PyResult<Client> {
+        let client = self.client().await?.clone();
+        Ok(if loose { client.loose() } else { client })
     }
 
     async fn coordination(&self) -> PyResult<&Coordination> {
@@ -208,8 +211,8 @@ impl Connection {
         })
     }
 
-    fn count(&self, prefix: Vec<u8>) -> PyResult<Call> {
-        self.start(async |cluster| cluster.client().await?.count(prefix).await.map_err(exception))
+    fn count(&self, prefix: Vec<u8>, loose: bool) -> PyResult<Call> {
+        self.start(async move |cluster| cluster.reader(loose).await?.count(prefix).await.map_err(exception))
     }
 
     fn delete_prefix(&self, prefix: Vec<u8>, fenced_by: FenceArgument) -> PyResult<Call> {
@@ -246,18 +249,22 @@ impl Connection {
         self.start(async |cluster| Ok(Run::first(cluster.client().await?)))
     }
 
-    /// The call returns the items and the cursor.
     fn list(&self, arguments: ListArguments) -> PyResult<Call> {
         self.start(async |cluster| {
-            let listing = cluster.client().await?.list(list_options(arguments)).await.map_err(exception)?;
-            Ok((Vec::from_iter(listing.items.into_iter().map(item)), listing.cursor.to_string()))
+            cluster.client().await?.list(list_options(arguments)).await.map(listing).map_err(exception)
         })
     }
 
-    fn scan(&self, prefix: Vec<u8>, after: Vec<u8>, limit: Option<u64>, keys_only: bool) -> PyResult<Call> {
-        let options =
-            ScanOptions { prefix: prefix.into(), after: after.into(), limit, keys_only, ..Default::default() };
-        self.start(async |cluster| Ok(Scan::new(cluster.client().await?.scan(options))))
+    fn scan(&self, arguments: ScanArguments, loose: bool) -> PyResult<Call> {
+        self.start(async move |cluster| Ok(Scan::new(cluster.reader(loose).await?.scan(scan_options(arguments)))))
+    }
+
+    fn snapshot(&self, prefix: Vec<u8>) -> PyResult<Call> {
+        self.start(async |cluster| cluster.client().await?.snapshot(prefix).await.map(Snapshot::new).map_err(exception))
+    }
+
+    fn cache(&self, prefix: Vec<u8>) -> PyResult<Call> {
+        self.start(async |cluster| cluster.client().await?.cache(prefix).await.map(Cache::new).map_err(exception))
     }
 
     fn watch(

@@ -13,6 +13,7 @@ import_exception!(ringleader._errors, ForkError);
 import_exception!(ringleader._errors, InvalidError);
 import_exception!(ringleader._errors, LockHeldError);
 import_exception!(ringleader._errors, LostError);
+import_exception!(ringleader._errors, SnapshotLostError);
 import_exception!(ringleader._errors, UnavailableError);
 import_exception!(ringleader._errors, UnknownOutcomeError);
 
@@ -27,6 +28,7 @@ pub(crate) fn exception(error: Error) -> PyErr {
         }
         Error::NotDone { code: ErrorCode::Refused, .. } => DeniedError::new_err(text),
         Error::NotDone { code: ErrorCode::Conflict, .. } => ConflictError::new_err(text),
+        Error::NotDone { code: ErrorCode::SnapshotLost, .. } => SnapshotLostError::new_err(text),
         Error::Fenced { .. } => FencedError::new_err(text),
         Error::Held { .. } => LockHeldError::new_err(text),
         Error::LeaseGone { .. } => LostError::new_err(text),

@@ -9,6 +9,7 @@
 compile_error!("a panic would end the interpreter; build with maturin, or with --profile python");
 
 mod arguments;
+mod cache;
 mod call;
 mod connection;
 mod errors;
@@ -17,12 +18,15 @@ mod lease;
 mod panics;
 mod scan;
 mod settings;
+mod snapshot;
 mod transaction;
 mod unforked;
 mod watch;
 
 #[pyo3::pymodule]
 mod _native {
+    #[pymodule_export]
+    use crate::cache::Cache;
     #[pymodule_export]
     use crate::call::{Call, Inbox};
     #[pymodule_export]
@@ -33,6 +37,8 @@ mod _native {
     use crate::scan::Scan;
     #[pymodule_export]
     use crate::settings::{find_identity, find_leaders, find_timeout, find_token};
+    #[pymodule_export]
+    use crate::snapshot::Snapshot;
     #[pymodule_export]
     use crate::transaction::Run;
     #[pymodule_export]

@@ -23,8 +23,8 @@ const LOOK_OFTEN: Duration = Duration::from_millis(100);
 /// A watch is not current if the program has left an event for this long.
 const UNTAKEN_MAX: Duration = Duration::from_secs(1);
 
-/// A key, its value, its version, and whether it has expired.
-type Event = (Vec<u8>, Option<Vec<u8>>, u64, bool);
+/// A key, its value, its version, whether it has expired, and whether its transaction has more events.
+type Event = (Vec<u8>, Option<Vec<u8>>, u64, bool, bool);
 /// `None` if the watch has loaded, and has no event that would tell.
 type Arrival = PyResult<Option<Event>>;
 
@@ -51,10 +51,10 @@ impl Reader {
             let event = match self.watch.next().await {
                 Ok(WatchEvent::Watching) => continue,
                 Ok(WatchEvent::Present { key, value, version, .. }) => {
-                    (key.into(), Some(value.into()), version.0, false)
+                    (key.into(), Some(value.into()), version.0, false, false)
                 }
-                Ok(WatchEvent::Changed { key, value, version, expired, .. }) => {
-                    (key.into(), value.map(Vec::from), version.0, expired)
+                Ok(WatchEvent::Changed { key, value, version, expired, more, .. }) => {
+                    (key.into(), value.map(Vec::from), version.0, expired, more)
                 }
                 Ok(WatchEvent::Restarted { .. }) => {
                     self.has_restarted = true;
@@ -97,6 +97,11 @@ impl State {
         self.reader.as_mut().filter(|_| self.arrived.is_none())
     }
 
+    /// An event that has arrived.
+    fn take(&mut self) -> Arrival {
+        self.arrived.take().or_else(|| self.reader.as_mut()?.next().now_or_never()).unwrap_or(Ok(None))
+    }
+
     fn look_at(&mut self, reader: &mut Reader) {
         self.cursor = reader.cursor();
         let status = if self.wants_status { reader.watch.status() } else { reader.watch.known_status() };
@@ -109,6 +114,7 @@ struct Watching {
     /// Signals that something has arrived, or that the watch is closed.
     news: watch::Sender<()>,
     runtime: Handle,
+    has_whole_transactions: Result<(), client::Error>,
 }
 
 impl Watching {
@@ -148,9 +154,15 @@ impl Watch {
         if let Some(limit) = fail_after {
             watch = watch.fail_if_away_for(limit);
         }
+        let has_whole_transactions = watch.check_has_whole_transactions();
         let reader = Some(Reader { is_loading: watch.is_loading(), watch, held: None, has_restarted: false });
         let state = Arc::new(Mutex::new(State { reader, ..State::default() }));
-        Ok(Watch(Unforked::new(Watching { state, news: watch::Sender::default(), runtime: Handle::current() })))
+        Ok(Watch(Unforked::new(Watching {
+            state,
+            news: watch::Sender::default(),
+            runtime: Handle::current(),
+            has_whole_transactions,
+        })))
     }
 }
 
@@ -171,16 +183,27 @@ async fn wait_with(mut reader: Reader, state: Arc<Mutex<State>>, news: watch::Se
 
 #[pymethods]
 impl Watch {
-    /// An event that has arrived.
-    fn poll(&self) -> Arrival {
-        let Watching { state, runtime, .. } = self.0.get()?;
+    /// An event that has arrived, or all of its transaction.
+    fn poll(&self, whole_transaction: bool) -> PyResult<Vec<Event>> {
+        let Watching { state, runtime, has_whole_transactions, .. } = self.0.get()?;
+        if whole_transaction {
+            has_whole_transactions.clone().map_err(exception)?;
+        }
         let (mut state, _entered) = (lock(state), runtime.enter());
-        state.arrived.take().or_else(|| state.reader.as_mut()?.next().now_or_never()).unwrap_or(Ok(None))
+        let mut events = Vec::from_iter(state.take()?);
+        // The events of a transaction arrive together.
+        while whole_transaction
+            && matches!(events.last(), Some((.., true)))
+            && let Some(next) = state.take()?
+        {
+            events.push(next);
+        }
+        Ok(events)
     }
 
     /// The call ends when there may be an event, or the watch has loaded or is closed.
     fn ready(&self) -> PyResult<Call> {
-        let Watching { state: shared, news, runtime } = self.0.get()?;
+        let Watching { state: shared, news, runtime, .. } = self.0.get()?;
         let (mut state, mut changes) = (lock(shared), news.subscribe());
         if state.arrived.is_some() || state.is_closed {
             changes.mark_changed();

@@ -6,7 +6,7 @@
 `ringleader.asyncio` has the same client for asyncio.
 """
 
-from ._blocking import Client, Lease, Lock, Transaction, Watch
+from ._blocking import Cache, Client, Lease, Lock, Snapshot, Transaction, Watch
 from ._errors import (
     CompactedError,
     ConditionFailedError,
@@ -19,6 +19,7 @@ from ._errors import (
     LockHeldError,
     LostError,
     NotDoneError,
+    SnapshotLostError,
     UnavailableError,
     UnknownOutcomeError,
 )
@@ -26,6 +27,7 @@ from ._values import UNFENCED, Event, Fence, Item, Listing
 
 __all__ = [
     "UNFENCED",
+    "Cache",
     "Client",
     "CompactedError",
     "ConditionFailedError",
@@ -44,6 +46,8 @@ __all__ = [
     "LockHeldError",
     "LostError",
     "NotDoneError",
+    "Snapshot",
+    "SnapshotLostError",
     "Transaction",
     "UnavailableError",
     "UnknownOutcomeError",

@@ -2,9 +2,11 @@
 
 import inspect
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from types import EllipsisType
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
+from ._copies import BaseCache, BaseSnapshot
 from ._errors import ConditionFailedError, Error
 from ._fences import FencingLock, as_fences
 from ._settings import BaseClient
@@ -21,6 +23,7 @@ from ._values import (
     OMITTED,
     Data,
     Event,
+    Events,
     Fence,
     Item,
     Items,
@@ -36,6 +39,7 @@ from ._values import (
     as_keys,
     as_list_arguments,
     as_milliseconds,
+    as_scan_arguments,
 )
 from ._waiting import finish, wait
 
@@ -109,21 +113,99 @@ class Watch(BaseWatch):
 
     def next(self, timeout: Seconds | None = None) -> Event | None:
         """The next event. None after `timeout`, or if the watch is closed."""
-        return self._next(timeout, only_initial=False)
+        events = self._next(timeout)
+        return events[0] if events else None
+
+    def next_transaction(self, timeout: Seconds | None = None) -> Events:
+        """The events of the next transaction, in the order of its steps, or none as in `next`. A prefix needs a hash tag for this."""
+        return self._next(timeout, whole_transaction=True)
 
     def initial_events(self) -> Iterator[Event]:
-        """The events until all initial values are reported, with the changes in between. Then the watch has a cursor."""
-        while event := self._next(None, only_initial=True):
-            yield event
+        """The initial values, which show one instant. Then the watch has a cursor."""
+        while events := self._next(None, only_initial=True):
+            yield events[0]
 
-    def _next(self, timeout: Seconds | None, *, only_initial: bool) -> Event | None:
+    def _next(self, timeout: Seconds | None, *, only_initial: bool = False, whole_transaction: bool = False) -> Events:
         self.__enter__()
         deadline = Deadline(timeout)
-        while (polled := self._poll(only_initial=only_initial)) is not None and not isinstance(polled, Event):
+        while not isinstance(polled := self._poll(only_initial=only_initial, whole_transaction=whole_transaction), list):
             if not wait(polled, deadline.seconds_left()):
-                return None
+                return []
             polled.result()
         return polled
+
+
+class Snapshot(BaseSnapshot):
+    """The keys of a prefix at one instant, until it is closed. Its reads raise SnapshotLostError rather than show another instant."""
+
+    def __enter__(self) -> "Self":
+        if self._cursor is None:
+            connection = for_keys(self._client)
+            self._note_opened(finish(connection.snapshot(self._prefix)), connection)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        opened, self._opened = self._opened, None
+        if opened is not None:
+            # It ends by itself if its client is closed.
+            with suppress(Error):
+                finish(opened[0].close())
+
+    def get(self, key: Data) -> bytes | None:
+        item = self.get_item(key)
+        return item.value if item else None
+
+    def get_item(self, key: Data) -> Item | None:
+        key = as_bytes(key)
+        found = finish(self._snapshot().get(key))
+        return Item(key, *found) if found else None
+
+    def count(self, prefix: Data | None = None) -> int:
+        """As `Client.count`. In all reads, a prefix begins with that of the snapshot, which is the default."""
+        return finish(self._snapshot().count(self._or_own(prefix)))
+
+    def list(
+        self,
+        prefix: Data | None = None,
+        *,
+        after: Data | None = None,
+        before: Data | None = None,
+        limit: int | None = None,
+        descending: bool = False,
+        keys_only: bool = False,
+    ) -> Listing:
+        arguments = as_list_arguments(self._or_own(prefix), after, before, limit, descending=descending, keys_only=keys_only)
+        return Listing(*finish(self._snapshot().list(arguments)))
+
+    def scan(self, prefix: Data | None = None, *, after: Data = b"", limit: int | None = None, keys_only: bool = False) -> Iterator[Item]:
+        scan = finish(self._snapshot().scan(as_scan_arguments(self._or_own(prefix), after, limit, keys_only=keys_only)))
+        while batch := finish(scan.next_batch()):
+            yield from map(Item._make, batch)
+
+
+class Cache(BaseCache):
+    """A local copy of a prefix that keeps itself up to date. With a hash tag, it never shows half of a transaction."""
+
+    def __enter__(self) -> "Self":
+        if self._opened is None:
+            connection = for_keys(self._client)
+            self._opened = finish(connection.cache(self._prefix)), connection
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def wait(self, timeout: Seconds | None = None) -> bool:
+        """Waits until the keys have changed since the last call. Returns False after `timeout`, or if the cache is closed."""
+        deadline = Deadline(timeout)
+        while (news := self._cache().take_news()) is False:
+            if not wait(ready := self._cache().ready(), deadline.seconds_left()):
+                return False
+            ready.result()
+        return bool(news)
 
 
 class Transaction(BaseTransaction):
@@ -227,9 +309,9 @@ class Client(BaseClient):
         """Deletes the keys with a prefix in many steps, and returns their number. Keys that are written meanwhile may stay."""
         return finish(for_keys(self).delete_prefix(as_prefix_to_delete(prefix), as_fences(fence)))
 
-    def count(self, prefix: Data = b"") -> int:
-        """How many keys have this prefix. It shows no single instant."""
-        return finish(for_keys(self).count(as_bytes(prefix)))
+    def count(self, prefix: Data = b"", *, loose: bool = False) -> int:
+        """How many keys have this prefix at one instant, unless it is `loose` as in `scan`."""
+        return finish(for_keys(self).count(as_bytes(prefix), bool(loose)))
 
     def incr(self, key: Data, by: int = 1, *, fence: Fencing = None) -> int:
         """Adds to a decimal integer, and returns the sum. A missing key counts as 0."""
@@ -280,12 +362,24 @@ class Client(BaseClient):
         arguments = as_list_arguments(prefix, after, before, limit, descending=descending, keys_only=keys_only)
         return Listing(*finish(for_keys(self).list(arguments)))
 
-    def scan(self, prefix: Data = b"", *, after: Data = b"", limit: int | None = None, keys_only: bool = False) -> Iterator[Item]:
-        """The keys with a prefix, in byte order. It is not a snapshot; `list` is. With `keys_only`, the values are empty."""
-        connection, most = for_keys(self), None if limit is None else as_integer(limit, "limit", 0)
-        scan = finish(connection.scan(as_bytes(prefix), as_bytes(after), most, keys_only))
+    def scan(
+        self, prefix: Data = b"", *, after: Data = b"", limit: int | None = None, keys_only: bool = False, loose: bool = False
+    ) -> Iterator[Item]:
+        """The keys with a prefix at one instant, in byte order. With `keys_only`, the values are empty.
+
+        A long scan can raise SnapshotLostError. A `loose` one survives failovers instead, but may show half of a transaction.
+        """
+        scan = finish(for_keys(self).scan(as_scan_arguments(prefix, after, limit, keys_only=keys_only), bool(loose)))
         while batch := finish(scan.next_batch()):
             yield from map(Item._make, batch)
+
+    def snapshot(self, prefix: Data = b"") -> Snapshot:
+        """For several reads at the same instant. Close it, or use it in a `with` block."""
+        return Snapshot(self, prefix).__enter__()
+
+    def cache(self, prefix: Data) -> Cache:
+        """Loads the keys with a prefix, and follows their changes until it is closed."""
+        return Cache(self, prefix).__enter__()
 
     def watch(
         self,

@@ -17,6 +17,10 @@ class UnavailableError(NotDoneError):
     """The cluster could not serve the call in time."""
 
 
+class SnapshotLostError(UnavailableError):
+    """A snapshot, or a long scan, has ended: a partition has failed over or moved, or its node had no memory for old values."""
+
+
 class InvalidError(NotDoneError, ValueError):
     """An argument is invalid or too large, or a value that is to be incremented is no integer."""
 
@@ -50,4 +54,4 @@ class CompactedError(Error):
 
 
 class ForkError(Error):
-    """A lock, lease, scan or watch of the parent process was used after a fork."""
+    """A lock, lease, scan, snapshot, cache or watch of the parent process was used after a fork."""

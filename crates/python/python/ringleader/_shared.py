@@ -9,7 +9,7 @@ from typing import TypeAlias
 from . import _native
 from ._errors import Error, InvalidError, LostError, UnknownOutcomeError
 from ._settings import BaseClient
-from ._values import Data, Event, Fence, Seconds, as_bytes, as_milliseconds
+from ._values import Data, Event, Events, Fence, Seconds, as_bytes, as_milliseconds
 
 Lifetime: TypeAlias = tuple[int | None, int | None]
 
@@ -133,14 +133,14 @@ class BaseWatch:
     def _watch(self) -> _native.Watch | None:
         return next((watch for watch, _ in self._opened[:1]), None)
 
-    def _poll(self, *, only_initial: bool) -> Event | _native.Call[bool] | None:
-        """An event, or what to wait for. None if no more will come."""
+    def _poll(self, *, only_initial: bool, whole_transaction: bool) -> Events | _native.Call[bool]:
+        """Events, or what to wait for. No events if no more will come."""
         watch = self._watch()
         if watch is None or self._is_closed or (only_initial and not watch.is_loading()):
-            return None
-        if arrived := watch.poll():
-            return Event(*arrived)
-        return None if only_initial and not watch.is_loading() else watch.ready()
+            return []
+        if arrived := watch.poll(whole_transaction):
+            return [Event(*event) for event in arrived]
+        return [] if only_initial and not watch.is_loading() else watch.ready()
 
     @property
     def cursor(self) -> str | None:

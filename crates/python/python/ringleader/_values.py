@@ -64,6 +64,11 @@ class Event(NamedTuple):
     version: int
     expired: bool
     """The key was deleted because its TTL or its lease has ended."""
+    more: bool = False
+    """The next event belongs to the same transaction. Without a hash tag, each partition's part counts as a transaction."""
+
+
+Events: TypeAlias = list[Event]
 
 
 class Fence(NamedTuple):
@@ -110,6 +115,10 @@ def as_list_arguments(
     prefix, after, before = as_bytes(prefix), None if after is None else as_bytes(after), None if before is None else as_bytes(before)
     most = None if limit is None else as_integer(limit, "limit", 0)
     return prefix, after or b"", before, most, bool(descending), bool(keys_only)
+
+
+def as_scan_arguments(prefix: Data, after: Data, limit: int | None, *, keys_only: bool) -> tuple[bytes, bytes, int | None, bool]:
+    return as_bytes(prefix), as_bytes(after), None if limit is None else as_integer(limit, "limit", 0), bool(keys_only)
 
 
 def as_condition(if_exists: bool | None, if_value: Data | Omitted | None, if_version: int | Omitted | None) -> bool | int | bytes | None:

@@ -1,9 +1,11 @@
 """The client for asyncio. It has the same names as the blocking one, which documents them."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable
+from contextlib import suppress
 from types import EllipsisType
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
+from ._copies import BaseCache, BaseSnapshot
 from ._errors import ConditionFailedError, Error
 from ._event_loop import finish, wait
 from ._fences import FencingLock, as_fences
@@ -21,6 +23,7 @@ from ._values import (
     OMITTED,
     Data,
     Event,
+    Events,
     Fence,
     Item,
     Items,
@@ -36,12 +39,13 @@ from ._values import (
     as_keys,
     as_list_arguments,
     as_milliseconds,
+    as_scan_arguments,
 )
 
 if TYPE_CHECKING:
     from typing import Self
 
-__all__ = ["Client", "Lease", "Lock", "Transaction", "Watch"]
+__all__ = ["Cache", "Client", "Lease", "Lock", "Snapshot", "Transaction", "Watch"]
 
 T = TypeVar("T")
 
@@ -108,20 +112,102 @@ class Watch(BaseWatch):
         raise StopAsyncIteration
 
     async def next(self, timeout: Seconds | None = None) -> Event | None:
-        return await self._next(timeout, only_initial=False)
+        events = await self._next(timeout)
+        return events[0] if events else None
+
+    async def next_transaction(self, timeout: Seconds | None = None) -> Events:
+        return await self._next(timeout, whole_transaction=True)
 
     async def initial_events(self) -> AsyncIterator[Event]:
-        while event := await self._next(None, only_initial=True):
-            yield event
+        while events := await self._next(None, only_initial=True):
+            yield events[0]
 
-    async def _next(self, timeout: Seconds | None, *, only_initial: bool) -> Event | None:
+    async def _next(self, timeout: Seconds | None, *, only_initial: bool = False, whole_transaction: bool = False) -> Events:
         await self.__aenter__()
         deadline = Deadline(timeout)
-        while (polled := self._poll(only_initial=only_initial)) is not None and not isinstance(polled, Event):
+        while not isinstance(polled := self._poll(only_initial=only_initial, whole_transaction=whole_transaction), list):
             if not await wait(polled, deadline.seconds_left()):
-                return None
+                return []
             polled.result()
         return polled
+
+
+class Snapshot(BaseSnapshot):
+    """The keys of a prefix at one instant, until it is closed. Its reads raise SnapshotLostError rather than show another instant."""
+
+    async def __aenter__(self) -> "Self":
+        if self._cursor is None:
+            connection = for_keys(self._client)
+            self._note_opened(await finish(connection.snapshot(self._prefix)), connection)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __await__(self) -> Generator[Any, None, "Self"]:
+        return self.__aenter__().__await__()
+
+    async def close(self) -> None:
+        opened, self._opened = self._opened, None
+        if opened is not None:
+            # It ends by itself if its client is closed.
+            with suppress(Error):
+                await finish(opened[0].close())
+
+    async def get(self, key: Data) -> bytes | None:
+        item = await self.get_item(key)
+        return item.value if item else None
+
+    async def get_item(self, key: Data) -> Item | None:
+        key = as_bytes(key)
+        found = await finish(self._snapshot().get(key))
+        return Item(key, *found) if found else None
+
+    async def count(self, prefix: Data | None = None) -> int:
+        return await finish(self._snapshot().count(self._or_own(prefix)))
+
+    async def list(
+        self,
+        prefix: Data | None = None,
+        *,
+        after: Data | None = None,
+        before: Data | None = None,
+        limit: int | None = None,
+        descending: bool = False,
+        keys_only: bool = False,
+    ) -> Listing:
+        arguments = as_list_arguments(self._or_own(prefix), after, before, limit, descending=descending, keys_only=keys_only)
+        return Listing(*await finish(self._snapshot().list(arguments)))
+
+    async def scan(self, prefix: Data | None = None, *, after: Data = b"", limit: int | None = None, keys_only: bool = False) -> AsyncIterator[Item]:
+        scan = await finish(self._snapshot().scan(as_scan_arguments(self._or_own(prefix), after, limit, keys_only=keys_only)))
+        while batch := await finish(scan.next_batch()):
+            for item in batch:
+                yield Item(*item)
+
+
+class Cache(BaseCache):
+    """A local copy of a prefix that keeps itself up to date. With a hash tag, it never shows half of a transaction."""
+
+    async def __aenter__(self) -> "Self":
+        if self._opened is None:
+            connection = for_keys(self._client)
+            self._opened = await finish(connection.cache(self._prefix)), connection
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def __await__(self) -> Generator[Any, None, "Self"]:
+        return self.__aenter__().__await__()
+
+    async def wait(self, timeout: Seconds | None = None) -> bool:
+        deadline = Deadline(timeout)
+        while (news := self._cache().take_news()) is False:
+            if not await wait(ready := self._cache().ready(), deadline.seconds_left()):
+                return False
+            ready.result()
+        return bool(news)
 
 
 class Transaction(BaseTransaction):
@@ -216,8 +302,8 @@ class Client(BaseClient):
     async def delete_prefix(self, prefix: Data, *, fence: Fencing = None) -> int:
         return await finish(for_keys(self).delete_prefix(as_prefix_to_delete(prefix), as_fences(fence)))
 
-    async def count(self, prefix: Data = b"") -> int:
-        return await finish(for_keys(self).count(as_bytes(prefix)))
+    async def count(self, prefix: Data = b"", *, loose: bool = False) -> int:
+        return await finish(for_keys(self).count(as_bytes(prefix), bool(loose)))
 
     async def incr(self, key: Data, by: int = 1, *, fence: Fencing = None) -> int:
         return await finish(for_keys(self).increment(as_bytes(key), as_integer(by, "by", -(2**63)), as_fences(fence)))
@@ -257,12 +343,19 @@ class Client(BaseClient):
         arguments = as_list_arguments(prefix, after, before, limit, descending=descending, keys_only=keys_only)
         return Listing(*await finish(for_keys(self).list(arguments)))
 
-    async def scan(self, prefix: Data = b"", *, after: Data = b"", limit: int | None = None, keys_only: bool = False) -> AsyncIterator[Item]:
-        connection, most = for_keys(self), None if limit is None else as_integer(limit, "limit", 0)
-        scan = await finish(connection.scan(as_bytes(prefix), as_bytes(after), most, keys_only))
+    async def scan(
+        self, prefix: Data = b"", *, after: Data = b"", limit: int | None = None, keys_only: bool = False, loose: bool = False
+    ) -> AsyncIterator[Item]:
+        scan = await finish(for_keys(self).scan(as_scan_arguments(prefix, after, limit, keys_only=keys_only), bool(loose)))
         while batch := await finish(scan.next_batch()):
             for item in batch:
                 yield Item(*item)
+
+    def snapshot(self, prefix: Data = b"") -> Snapshot:
+        return Snapshot(self, prefix)
+
+    def cache(self, prefix: Data) -> Cache:
+        return Cache(self, prefix)
 
     def watch(
         self,
