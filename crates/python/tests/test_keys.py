@@ -165,7 +165,7 @@ def test_a_watch_resumes_after_its_last_event(db, key):
         assert watch.next(0.05) is None
         versions = [db.put(key, value) for value in "abc"]
         db.delete(key)
-        assert next(watch) == ringleader.Event(key, b"a", versions[0], expired=False, more=False)
+        assert next(watch) == (key, b"a", versions[0], False)
     assert list(watch) == []
     with db.watch(prefix=key, after=watch.cursor) as resumed:
         assert [next(resumed).value for _ in range(3)] == [b"b", b"c", None]

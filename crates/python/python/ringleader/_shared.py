@@ -9,7 +9,16 @@ from typing import TypeAlias
 from . import _native
 from ._errors import Error, InvalidError, LostError, UnknownOutcomeError
 from ._settings import BaseClient
-from ._values import Data, Event, Events, Fence, Seconds, as_bytes, as_milliseconds
+from ._values import (
+    Data,
+    Event,
+    Events,
+    EventWithMore,
+    Fence,
+    Seconds,
+    as_bytes,
+    as_milliseconds,
+)
 
 Lifetime: TypeAlias = tuple[int | None, int | None]
 
@@ -18,7 +27,11 @@ class Renewed:
     """What is held from the beginning of a `with` block to its end."""
 
     def __init__(self, client: BaseClient, ttl: Seconds, what: str) -> None:
-        self._client, self._ttl_ms, self._what = client, as_milliseconds(ttl, "ttl"), what
+        self._client, self._ttl_ms, self._what = (
+            client,
+            as_milliseconds(ttl, "ttl"),
+            what,
+        )
         self._held: tuple[_native.Lease, _native.Connection] | None = None
         self._is_entered = False
 
@@ -27,7 +40,9 @@ class Renewed:
 
     def _begin(self) -> _native.Connection:
         if self._is_entered:
-            raise RuntimeError(f"{self._what} was entered before; ask the client for a new one")
+            raise RuntimeError(
+                f"{self._what} was entered before; ask the client for a new one"
+            )
         self._is_entered = True
         return self._client._connection()
 
@@ -36,13 +51,17 @@ class Renewed:
             raise RuntimeError(f"{self._what} can only be used in its `with` block")
         return self._held[0]
 
-    def _check_end(self, unanswered: Error | None, *, was_held: bool, has_failed: bool) -> None:
+    def _check_end(
+        self, unanswered: Error | None, *, was_held: bool, has_failed: bool
+    ) -> None:
         self._held = None
         if not was_held and not has_failed:
             raise LostError(f"{self._what} was lost before the end of its block")
         # A lock that could not be released ends with its TTL. But the next statement may rely on a lease's keys being gone.
         if unanswered and not has_failed and isinstance(self, BaseLease):
-            raise UnknownOutcomeError(f"the keys of {self._what} may remain for a while: {unanswered}") from unanswered
+            raise UnknownOutcomeError(
+                f"the keys of {self._what} may remain for a while: {unanswered}"
+            ) from unanswered
 
     @property
     def is_held(self) -> bool:
@@ -57,17 +76,28 @@ class BaseLease(Renewed):
 
 
 class BaseLock(Renewed):
-    def __init__(self, client: BaseClient, name: str, value: Data, ttl: Seconds, wait: Seconds | None) -> None:
+    def __init__(
+        self,
+        client: BaseClient,
+        name: str,
+        value: Data,
+        ttl: Seconds,
+        wait: Seconds | None,
+    ) -> None:
         if not isinstance(name, str):
             raise TypeError(f"the name of a lock is a str, not {type(name).__name__}")
         super().__init__(client, ttl, f"the lock {name}")
         self.name, self._value = name, as_bytes(value)
-        self._wait_ms = None if wait is None else as_milliseconds(wait, "wait", may_be_zero=True)
+        self._wait_ms = (
+            None if wait is None else as_milliseconds(wait, "wait", may_be_zero=True)
+        )
 
     def _request(self, connection: _native.Connection) -> _native.Call[_native.Lease]:
         # Two holders with one name would count as the same.
         holder = f"{socket.gethostname()}:{os.getpid()}:{os.urandom(8).hex()}"
-        return connection.lock(self.name, holder, self._value, self._ttl_ms, self._wait_ms)
+        return connection.lock(
+            self.name, holder, self._value, self._ttl_ms, self._wait_ms
+        )
 
     @property
     def token(self) -> int:
@@ -93,7 +123,9 @@ def as_lifetime(ttl: Seconds | None, lease: BaseLease | None) -> Lifetime:
 
 def as_prefix_to_delete(prefix: Data) -> bytes:
     if not (prefix := as_bytes(prefix)):
-        raise InvalidError("the prefix is empty, and so stands for all keys; use `dhtctl delr --all` if you mean that")
+        raise InvalidError(
+            "the prefix is empty, and so stands for all keys; use `dhtctl delr --all` if you mean that"
+        )
     return prefix
 
 
@@ -113,10 +145,20 @@ class BaseWatch:
             raise InvalidError("give either a key or a prefix")
         # The cursor of a watch that has not loaded is None.
         if after is None and initial is ...:
-            raise InvalidError("after is None; add initial=True to load the current values then, or initial=False to watch from now on")
-        after, initial = None if after is ... else after, initial is not ... and bool(initial)
-        fail_after_ms = None if fail_after is None else as_milliseconds(fail_after, "fail_after")
-        self._client, self._arguments = client, (as_bytes(target), key is None, after, initial, fail_after_ms)
+            raise InvalidError(
+                "after is None; add initial=True to load the current values then, or initial=False to watch from now on"
+            )
+        after, initial = (
+            None if after is ... else after,
+            initial is not ... and bool(initial),
+        )
+        fail_after_ms = (
+            None if fail_after is None else as_milliseconds(fail_after, "fail_after")
+        )
+        self._client, self._arguments = (
+            client,
+            (as_bytes(target), key is None, after, initial, fail_after_ms),
+        )
         # Of threads or tasks that open it together, the first counts. A lock could be inherited while it is held.
         self._opened: list[tuple[_native.Watch, _native.Connection]] = []
         self._is_closed = False
@@ -126,20 +168,30 @@ class BaseWatch:
     def _must_open(self) -> bool:
         return not self._opened and not self._is_closed
 
-    def _note_opened(self, watch: _native.Watch, connection: _native.Connection) -> None:
+    def _note_opened(
+        self, watch: _native.Watch, connection: _native.Connection
+    ) -> None:
         self._opened.append((watch, connection))
         del self._opened[0 if self._is_closed else 1 :]
 
     def _watch(self) -> _native.Watch | None:
         return next((watch for watch, _ in self._opened[:1]), None)
 
-    def _poll(self, *, only_initial: bool, whole_transaction: bool) -> Events | _native.Call[bool]:
+    def _poll(
+        self, *, only_initial: bool, whole_transaction: bool
+    ) -> Events | _native.Call[bool]:
         """Events, or what to wait for. No events if no more will come."""
         watch = self._watch()
-        if watch is None or self._is_closed or (only_initial and not watch.is_loading()):
+        if (
+            watch is None
+            or self._is_closed
+            or (only_initial and not watch.is_loading())
+        ):
             return []
         if arrived := watch.poll(whole_transaction):
-            return [Event(*event) for event in arrived]
+            return [
+                (EventWithMore if event[4] else Event)(*event[:4]) for event in arrived
+            ]
         return [] if only_initial and not watch.is_loading() else watch.ready()
 
     @property
@@ -170,7 +222,12 @@ class Deadline:
     """The end of a wait that may take several steps."""
 
     def __init__(self, timeout: Seconds | None) -> None:
-        self._end = None if timeout is None else time.monotonic() + as_milliseconds(timeout, "timeout", may_be_zero=True) / 1000
+        self._end = (
+            None
+            if timeout is None
+            else time.monotonic()
+            + as_milliseconds(timeout, "timeout", may_be_zero=True) / 1000
+        )
 
     def seconds_left(self) -> float | None:
         return None if self._end is None else max(self._end - time.monotonic(), 0)

@@ -64,8 +64,17 @@ class Event(NamedTuple):
     version: int
     expired: bool
     """The key was deleted because its TTL or its lease has ended."""
-    more: bool = False
-    """The next event belongs to the same transaction. Without a hash tag, each partition's part counts as a transaction."""
+
+    @property
+    def more(self) -> bool:
+        """The next event belongs to the same transaction. Without a hash tag, each partition's part counts as a transaction."""
+        return isinstance(self, EventWithMore)
+
+
+class EventWithMore(Event):
+    """Where a transaction ends is no part of a change, so events unpack and compare without it."""
+
+    __slots__ = ()
 
 
 Events: TypeAlias = list[Event]
