@@ -64,6 +64,7 @@ impl Operation {
                     on_failure,
                     LogOutcome::IfChanged,
                     Vec::new(),
+                    None,
                     id,
                     stamp,
                 )
@@ -75,6 +76,7 @@ impl Operation {
                     OnFailure::Cancel,
                     LogOutcome::IfChanged,
                     ranges,
+                    None,
                     id,
                     stamp,
                 )

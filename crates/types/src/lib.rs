@@ -92,7 +92,9 @@ pub use request::{Condition, Fence, Mutation, MutationKind, RequestId, Stamp, Wr
 pub use shared_list::SharedList;
 pub use shared_map::SharedMap;
 pub use started_by::StartedBy;
-pub use transaction::{AttemptId, InvalidTransaction, OnFailure, Transaction, TransactionOperation, TransactionPart};
+pub use transaction::{
+    AttemptId, InvalidTransaction, OnFailure, Rank, Transaction, TransactionOperation, TransactionPart,
+};
 pub use transaction_outcome::{OperationResult, TransactionOutcome};
 pub use trust::Trust;
 pub use view::{Configuration, ConfigurationChange, Duty, NodeInfo, View, ViewDelta, ViewError};

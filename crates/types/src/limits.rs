@@ -37,10 +37,12 @@ pub const PAGE_BYTES_DEFAULT: usize = 256 << 10;
 pub const RANGE_PARTITIONS_MAX: usize = 256;
 /// An answer about a range takes no more pages once it has this many bytes.
 pub const RANGE_ANSWER_BYTES: usize = 2 << 20;
-/// P97 (pauses): the unit in which a reader limits its pause. It is the tick of a primary.
-pub const PAUSE_TICK: Duration = Duration::from_millis(20);
-/// The longest pause for a snapshot, in ticks.
+/// The tick of a primary. Clients limit pauses and claims in this unit.
+pub const PRIMARY_TICK: Duration = Duration::from_millis(20);
+/// P97 (pauses): the longest pause for a snapshot, in ticks.
 pub const PAUSE_TICKS_MAX: u32 = 128;
+/// P99 (claims): how long a claim lasts at most, in ticks.
+pub const CLAIM_TICKS_MAX: u32 = 100;
 /// Most snapshots that are open in one partition.
 pub const RANGE_SNAPSHOTS_MAX: usize = 256;
 /// Most keys in a list.

@@ -287,6 +287,11 @@ impl Transaction {
         self.keys().map(Bytes::len).sum::<usize>() + self.value_lengths().sum::<usize>()
     }
 
+    /// As [`Transaction::split`], and each part has the rank.
+    pub fn split_ranked(&self, count: PartitionCount, rank: Option<Rank>) -> Vec<(PartitionId, TransactionPart)> {
+        self.split(count).into_iter().map(|(partition, part)| (partition, TransactionPart { rank, ..part })).collect()
+    }
+
     /// Divides the transaction among the partitions of its keys. The home's part comes first.
     pub fn split(&self, count: PartitionCount) -> Vec<(PartitionId, TransactionPart)> {
         let mut parts: Vec<(PartitionId, TransactionPart)> = Vec::new();
@@ -326,6 +331,19 @@ pub struct TransactionPart {
     pub otherwise: Vec<(u32, TransactionOperation)>,
     /// The lock named by the whole transaction.
     pub fence: Option<Fence>,
+    /// That of the whole transaction, if its client runs it again after a failed condition.
+    pub rank: Option<Rank>,
+}
+
+/// P99 (claims): the place of a transaction's function among those that fight over the same keys. All its runs have the same place.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Rank {
+    /// When the first run began. Older functions go first.
+    pub began: crate::Stamp,
+    /// Tells functions apart that began at the same time.
+    pub number: u64,
+    /// For so long, younger functions may not change what this run has read. With 0, an earlier claim ends.
+    pub claim_ticks: u32,
 }
 
 impl TransactionPart {

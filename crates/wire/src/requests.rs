@@ -149,7 +149,7 @@ pub enum ClientOperation {
     Mutate(Mutation, RequestId, Stamp),
     /// Changes or reads several keys atomically. The ID and the timestamp identify retries. P76 (ranges in transactions): it is
     /// one more condition that the ranges are unchanged. A transaction with ranges is all or nothing.
-    Transact(Box<Transaction>, OnFailure, LogOutcome, Vec<ListedRange>, RequestId, Stamp),
+    Transact(Box<Transaction>, OnFailure, LogOutcome, Vec<ListedRange>, Option<types::Rank>, RequestId, Stamp),
     /// Reads several keys of one partition at the same instant. There is at least one key.
     Collect(Vec<Bytes>),
     /// Reads a page of each of one or more partitions.
@@ -304,9 +304,10 @@ impl ClientOperation {
                     }
                 }
             }
-            ClientOperation::Transact(transaction, on_failure, log, ranges, id, stamp) => {
+            ClientOperation::Transact(transaction, on_failure, log, ranges, rank, id, stamp) => {
                 let (request, log_outcome) = (Self::request_id(id, stamp), log == LogOutcome::Always);
-                let transact = v1::Transact { request, log_outcome, ..(*transaction).into() };
+                let transact =
+                    v1::Transact { request, log_outcome, rank: rank.map(Into::into), ..(*transaction).into() };
                 match on_failure {
                     _ if !ranges.is_empty() => v1::request::Operation::TransactWithRanges(v1::TransactWithRanges {
                         transact: Some(transact),
@@ -332,7 +333,8 @@ impl ClientOperation {
         let transaction = |transact: v1::Transact, on_failure, ranges| {
             let (id, stamp) = identity(transact.request)?;
             let log = if transact.log_outcome { LogOutcome::Always } else { LogOutcome::IfChanged };
-            Ok(ClientOperation::Transact(Box::new(transact.try_into()?), on_failure, log, ranges, id, stamp))
+            let rank = transact.rank.map(Into::into);
+            Ok(ClientOperation::Transact(Box::new(transact.try_into()?), on_failure, log, ranges, rank, id, stamp))
         };
         let operation = match required(operation, "the operation")? {
             Wire::Transact(transact) => return transaction(transact, OnFailure::Continue, Vec::new()),

@@ -65,6 +65,7 @@ mod tests {
             OnFailure::Cancel,
             LogOutcome::Always,
             ranges.to_vec(),
+            None,
             id,
             Stamp(1),
         )

@@ -6,7 +6,8 @@ use crate::requests::{check_key, check_value, condition_from_wire, fence_from_wi
 use crate::v1;
 use bytes::Bytes;
 use types::{
-    Condition, Edit, EditError, OperationResult, Record, Seq, Transaction, TransactionOperation, TransactionPart,
+    Condition, Edit, EditError, OperationResult, Rank, Record, Seq, Stamp, Transaction, TransactionOperation,
+    TransactionPart,
 };
 use v1::step_result::Result as WireResult;
 use v1::transaction_step::Step as WireStep;
@@ -21,6 +22,7 @@ impl From<Transaction> for v1::Transact {
             otherwise: steps(transaction.otherwise),
             request: None,
             log_outcome: false,
+            rank: None,
             fence: transaction.fence.as_ref().map(fence_to_wire),
         }
     }
@@ -41,6 +43,18 @@ impl TryFrom<v1::Transact> for Transaction {
         };
         transaction.check().map_err(|error| Malformed(error.to_string()))?;
         Ok(transaction)
+    }
+}
+
+impl From<Rank> for v1::Rank {
+    fn from(Rank { began, number, claim_ticks }: Rank) -> Self {
+        v1::Rank { began: began.0, number, claim_ticks }
+    }
+}
+
+impl From<v1::Rank> for Rank {
+    fn from(v1::Rank { began, number, claim_ticks }: v1::Rank) -> Self {
+        Rank { began: Stamp(began), number, claim_ticks }
     }
 }
 
@@ -158,6 +172,7 @@ pub fn part_from_wire(
     then: Vec<v1::PlacedStep>,
     otherwise: Vec<v1::PlacedStep>,
     fence: Option<v1::Fence>,
+    rank: Option<v1::Rank>,
 ) -> Result<TransactionPart, Malformed> {
     let steps = |steps: Vec<v1::PlacedStep>| {
         let one = |placed: v1::PlacedStep| Ok((placed.place, required(placed.step, "an operation")?.try_into()?));
@@ -168,6 +183,7 @@ pub fn part_from_wire(
         then: steps(then)?,
         otherwise: steps(otherwise)?,
         fence: fence.map(fence_from_wire).transpose()?,
+        rank: rank.map(Into::into),
     };
     part.keys().into_keys().try_for_each(|key| check_key(key))?;
     for (_, operation) in part.then.iter().chain(&part.otherwise) {
@@ -230,12 +246,12 @@ mod tests {
         let (_, part) = transaction.split(types::PartitionCount::new(1).expect("a power of two")).remove(0);
         let (conditions, then, otherwise) = part_to_wire(part.clone());
         let fence = part.fence.as_ref().map(fence_to_wire);
-        assert_eq!(part_from_wire(conditions, then, otherwise, fence), Ok(part));
+        assert_eq!(part_from_wire(conditions, then, otherwise, fence, None), Ok(part));
         // Replicas could not store it, and would end again and again.
         let long = TransactionOperation::Delete { key: vec![0; KEY_BYTES_MAX + 1].into() };
         let long = v1::PlacedStep { place: 0, step: Some(long.into()) };
         assert!(
-            part_from_wire(Vec::new(), vec![long], Vec::new(), None).is_err(),
+            part_from_wire(Vec::new(), vec![long], Vec::new(), None, None).is_err(),
             "other nodes are not trusted either"
         );
         let empty = v1::Transact { conditions: Vec::new(), then: Vec::new(), otherwise: Vec::new(), ..wire };

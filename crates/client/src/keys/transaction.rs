@@ -17,8 +17,8 @@ use bytes::Bytes;
 use std::borrow::Cow;
 use std::time::Duration;
 use types::{
-    Condition, Edit, Fence, FencingToken, Lifetime, ListedRange, NewLifetime, OnFailure, OperationResult, Seq, Stamp,
-    Transaction, TransactionOperation,
+    Condition, Edit, Fence, FencingToken, Lifetime, ListedRange, NewLifetime, OnFailure, OperationResult, Rank, Seq,
+    Stamp, Transaction, TransactionOperation,
 };
 use wire::requests::{ClientOperation, LogOutcome};
 
@@ -132,7 +132,7 @@ impl Client {
     /// [`Error::NotBootstrapped`]; [`Error::NotDone`], with [`ErrorCode::Conflict`](types::ErrorCode::Conflict) if other
     /// transactions were in the way until the time was up; [`Error::Unknown`]; [`Error::Fenced`].
     pub async fn transact(&self, transaction: Transaction) -> Result<Transacted, Error> {
-        self.execute(transaction, OnFailure::Cancel, Vec::new(), None).await
+        self.execute(transaction, OnFailure::Cancel, Vec::new(), None, None).await
     }
 
     /// As [`Client::transact`], but an edit that can't be applied has the result [`OperationResult::Refused`], and the other
@@ -141,7 +141,7 @@ impl Client {
     /// # Errors
     /// The other errors of [`Client::transact`].
     pub async fn transact_partially(&self, transaction: Transaction) -> Result<Transacted, Error> {
-        self.execute(transaction, OnFailure::Continue, Vec::new(), None).await
+        self.execute(transaction, OnFailure::Continue, Vec::new(), None, None).await
     }
 
     /// Executes a transaction under the further condition that `ranges` are unchanged. If it has the `stamp` of an earlier request,
@@ -152,6 +152,7 @@ impl Client {
         on_failure: OnFailure,
         ranges: Vec<ListedRange>,
         stamp: Option<Stamp>,
+        rank: Option<Rank>,
     ) -> Result<Transacted, Error> {
         transaction.check().map_err(Error::invalid)?;
         let given = transaction.fence.take();
@@ -159,7 +160,8 @@ impl Client {
             if transaction.is_read_only() { self.fence_of_read(given) } else { self.fence_of_write(given) };
 
         let mut client = Cow::Borrowed(self);
-        if ranges.is_empty() && self.can_read_without_locks(&transaction) {
+        let claims = rank.is_some_and(|rank| rank.claim_ticks > 0);
+        if ranges.is_empty() && !claims && self.can_read_without_locks(&transaction) {
             // The reads and the fallback to locks share one timeout.
             client = Cow::Owned(self.with_one_deadline());
             if let Some(outcome) = client.read_without_locks(&transaction).await? {
@@ -170,8 +172,15 @@ impl Client {
         let token = transaction.fence.as_ref().map_or(FencingToken(0), |fence| fence.token);
         let (id, now) = self.new_request_id();
         let stamp = stamp.unwrap_or(now);
-        let operation =
-            ClientOperation::Transact(Box::new(transaction), on_failure, LogOutcome::IfChanged, ranges, id, stamp);
+        let operation = ClientOperation::Transact(
+            Box::new(transaction),
+            on_failure,
+            LogOutcome::IfChanged,
+            ranges,
+            rank,
+            id,
+            stamp,
+        );
         match client.request(operation).await? {
             Answer::Transacted { outcome, .. } => Ok(outcome),
             Answer::Fenced(newest) => Err(Error::Fenced { token, newest }),

@@ -8,6 +8,7 @@
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -138,12 +139,13 @@ pub(crate) struct Ticket {
     lasts: Duration,
     /// No wait goes beyond this.
     deadline: Instant,
+    has_left: AtomicBool,
 }
 
 impl Ticket {
     pub(crate) fn new(turns: Arc<Turns>, lasts: Duration, deadline: Instant) -> Ticket {
         let number = turns.table().next_ticket();
-        Ticket { turns, number, lasts, deadline }
+        Ticket { turns, number, lasts, deadline, has_left: AtomicBool::new(false) }
     }
 
     pub(crate) fn has_turn(&self) -> bool {
@@ -152,6 +154,9 @@ impl Ticket {
 
     /// Waits for a turn at the contended ones among these keys, unless it has that already.
     pub(crate) async fn take_turn<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
+        if self.has_left.load(Ordering::Relaxed) {
+            return;
+        }
         let Some(mut granted) = self.join_queue(keys) else { return };
         loop {
             // No task watches the turns, so the waiters end those that have lapsed.
@@ -205,6 +210,12 @@ impl Ticket {
                 *until = prolonged;
             }
         }
+    }
+
+    /// The transaction waits for no more turns.
+    pub(crate) fn leave(&self) {
+        self.has_left.store(true, Ordering::Relaxed);
+        self.release();
     }
 
     /// Ends the turn, or the wait for it.

@@ -81,7 +81,7 @@ fn keys(count: usize) -> Vec<Bytes> {
 fn gets(keys: &[Bytes], first: u32) -> TransactionPart {
     let get = |(number, key): (u32, &Bytes)| (number, TransactionOperation::Get { key: key.clone() });
     let then = (first..).zip(keys).map(get).collect();
-    TransactionPart { conditions: Vec::new(), then, otherwise: Vec::new(), fence: None }
+    TransactionPart { conditions: Vec::new(), then, ..TransactionPart::default() }
 }
 
 /// Guards against a log record that exceeds the log's limit, which would end the process. Many entries can be appended
@@ -204,8 +204,7 @@ fn converse(home: &mut SingleReplica, there: &mut SingleReplica, event: Event) -
 fn messages_from_the_wrong_side_are_ignored() {
     let mut node = SingleReplica::single();
     let put = |key: &'static str| TransactionOperation::Put { key: key.into(), value: "v".into() };
-    let part =
-        |key| TransactionPart { conditions: Vec::new(), then: vec![(0, put(key))], otherwise: Vec::new(), fence: None };
+    let part = |key| TransactionPart { then: vec![(0, put(key))], ..TransactionPart::default() };
     let event = node.transact(1, vec![(PartitionId(0), part("a")), (PartitionId(1), part("b"))]);
     let sent = node.step(event);
     let attempt = sent

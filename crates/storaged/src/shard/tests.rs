@@ -362,6 +362,7 @@ async fn a_transaction_spans_partitions_of_one_shard() {
         types::OnFailure::Cancel,
         Default::default(),
         Vec::new(),
+        None,
         id,
         Stamp(Environment::default().wall_clock_ms()),
     );

@@ -122,6 +122,8 @@ pub(crate) struct LinkQuality {
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) scenario: Scenario,
+    /// P99 (claims): transactions have ranks.
+    pub(crate) has_claims: bool,
     /// Machines that may run a storage node.
     pub(crate) nodes: usize,
     /// Nodes that exist from the start. The others join later or never.
@@ -240,6 +242,7 @@ impl Plan {
         };
         let mut plan = Plan {
             scenario,
+            has_claims: false,
             nodes,
             founders,
             zones: [1, 1, 2, 3][random.index(4)],
@@ -281,6 +284,14 @@ impl Plan {
             plan.settings.requests_bytes_max = 170;
         }
         plan
+    }
+
+    /// Turns on what nodes and clients may also do without, for half of the seeds of each scenario.
+    pub(crate) fn with_options_of(mut self, seed: u64) -> Plan {
+        if seed / 8 % 2 == 1 {
+            self.has_claims = true;
+        }
+        self
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) fn run_trapped(
     trap: CrashTrap,
 ) -> (Report, CrashTrap) {
     let mut random = Random::new(seed);
-    let plan = Plan::draw(&mut random, scenario);
+    let plan = Plan::draw(&mut random, scenario).with_options_of(seed);
     let scenario = plan.scenario;
     let mut world = World::new(random, plan, detail);
     world.ctx.trap = trap;

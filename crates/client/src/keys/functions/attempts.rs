@@ -1,5 +1,6 @@
 //! The loop around a transaction's function: when it runs again, and when it gives up.
 
+use super::claim::Claim;
 use super::run::{Run, unchanged};
 use super::tx::Tx;
 use crate::error::Error;
@@ -31,6 +32,7 @@ pub struct Attempts {
     ticket: Arc<Ticket>,
     began: Instant,
     first_stamp: Stamp,
+    claim: Claim,
     failures: u32,
 }
 
@@ -40,8 +42,9 @@ impl Attempts {
         let began = Instant::now();
         let turn_lasts = client.leaders().ways().stretch(TURN_MAX);
         let ticket = Arc::new(Ticket::new(client.turns().clone(), turn_lasts, began + client.timeout()));
-        let (_, first_stamp) = client.new_request_id();
-        Attempts { client: client.clone(), ticket, began, first_stamp, failures: 0 }
+        let (id, first_stamp) = client.new_request_id();
+        let claim = Claim::new(client, id, first_stamp);
+        Attempts { client: client.clone(), ticket, began, first_stamp, claim, failures: 0 }
     }
 
     /// Returns the argument for the next run of the function.
@@ -78,6 +81,7 @@ impl Attempts {
         let runs_again = is_done == Ok(false);
         if !runs_again {
             self.ticket.release();
+            self.claim.give_back();
         }
         is_done
     }
@@ -95,20 +99,28 @@ impl Attempts {
         self.ticket.take_turn(read.iter()).await;
 
         let stamp = (self.began.elapsed() < SAME_STAMP_MAX).then_some(self.first_stamp);
-        let sent = Instant::now();
-        let outcome = self.client.execute(transaction, OnFailure::Cancel, ranges, stamp).await?;
+        let rank = self.claim.rank_for(&transaction, self.began.elapsed());
+        let (sent, first_key) = (Instant::now(), transaction.first_key().cloned().unwrap_or_default());
+        let outcome = self.client.execute(transaction, OnFailure::Cancel, ranges, stamp, rank).await?;
         if outcome.succeeded {
+            self.claim.note_success(&first_key);
             self.ticket.note_success(changed.iter());
             return Ok(Some(outcome));
         }
 
         self.failures += 1;
         self.ticket.note_conflict(changed.iter());
-        // A transaction that loses in its turn has lost against another client. Only a pause helps against that.
+        if self.claim.is_made() {
+            // Others wait for this function now, so it must not wait for them.
+            self.ticket.leave();
+            return self.check_time_left(Duration::ZERO).map(|()| None);
+        }
+        // A transaction that loses in its turn has lost against another client. A pause may help against that, or else a claim.
         let turn_may_help = !had_turn && !changed.is_empty();
         if turn_may_help {
             self.check_time_left(Duration::ZERO)?;
         } else {
+            self.claim.note_loss();
             self.pause(sent.elapsed()).await?;
         }
         self.ticket.take_turn(read.iter()).await;
@@ -159,7 +171,7 @@ impl Drop for Attempts {
 
 impl Client {
     /// Calls the function, and makes its writes together. If something that it has read has changed by then, it is called again,
-    /// so it must have no other effects. Strictly serializable. The transactions of one client take turns at contended keys.
+    /// so it must have no other effects. Strictly serializable. Transactions take turns at contended keys, also with those of other clients.
     ///
     /// Inside the function, a call for keys through this client or a clone of it fails with [`Error::Usage`]. Other tasks go on.
     ///

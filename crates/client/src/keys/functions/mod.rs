@@ -4,6 +4,7 @@
 //! committed under the condition that all of that is unchanged. [`Attempts`] is the one loop around it, also for Python.
 
 mod attempts;
+mod claim;
 mod run;
 mod scope;
 mod tx;

@@ -10,7 +10,7 @@ use crate::keys::watch::LogPosition;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use types::limits::{PAUSE_TICK, PAUSE_TICKS_MAX};
+use types::limits::{PAUSE_TICKS_MAX, PRIMARY_TICK};
 use types::{ErrorCode, KeyRange, PartitionId, RangePart, RangePurpose, RangeQuery, RangeSnapshotId, Seq};
 
 /// A pause ends with its check. These limits only matter if that is late: they bound what a slow or dead reader costs the writers.
@@ -32,7 +32,7 @@ impl RangeReader {
     pub(in crate::keys) async fn open_snapshot(&self, range: &KeyRange) -> Result<Opened, Error> {
         let (began, mut pause) = (Instant::now(), Duration::ZERO);
         loop {
-            let pause_ticks = (pause.div_duration_f64(PAUSE_TICK).ceil() as u32).min(PAUSE_TICKS_MAX);
+            let pause_ticks = (pause.div_duration_f64(PRIMARY_TICK).ceil() as u32).min(PAUSE_TICKS_MAX);
             if let Some(opened) = self.try_open_snapshot(range, pause_ticks, None).await? {
                 return Ok(opened);
             }
@@ -41,7 +41,7 @@ impl RangeReader {
                 return Err(Error::NotDone { code: ErrorCode::Unavailable, message: message.to_owned() });
             }
             let last = if pause.is_zero() { began.elapsed() } else { pause };
-            pause = (PAUSE_GROWTH * last).clamp(FIRST_PAUSE_MIN, PAUSE_TICKS_MAX * PAUSE_TICK);
+            pause = (PAUSE_GROWTH * last).clamp(FIRST_PAUSE_MIN, PAUSE_TICKS_MAX * PRIMARY_TICK);
         }
     }
 

@@ -102,6 +102,7 @@ impl Primary {
             }
             return Ok(());
         }
+        self.transactions.claims.note(part, &proposal.ranges);
         // P86 (exact fences): a transaction over several partitions asks after its votes.
         let question = question_of_transaction(local, &proposal.parts);
         if leader.must_ask(&question) && proposal.parts.len() == 1 {
@@ -125,6 +126,9 @@ impl Primary {
                 let own = own.map(|own| own.with_ranges(&local.data, &proposal.ranges));
                 match own.map(|own| EvaluatedPart { seen: own.seen.max(fence_seen), ..own }) {
                     None => local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid)),
+                    Some(own) if own.result.holds && self.transactions.claims.are_in_the_way_of(part) => {
+                        local.outbox.reply(handle, Answer::Error(ErrorCode::Conflict));
+                    }
                     Some(own) if needs_no_votes(&proposal, &own) && !leader.must_ask(&question) => {
                         self.transact_here(local, handle, &proposal, own, new_fence);
                     }
@@ -151,6 +155,9 @@ impl Primary {
         new_fence: Option<Change>,
     ) {
         let succeeded = own.result.holds;
+        if succeeded {
+            self.transactions.claims.end(&proposal.parts[0].1);
+        }
         let next = local.data.log.last().seq.next();
         let outcome = evaluation::combine(succeeded, &own.result, Some(next), std::iter::empty());
         let seen = own.seen;
@@ -320,6 +327,9 @@ impl Primary {
         let own = &attempt.own.result;
         let votes = || attempt.participants.values().filter_map(|participant| participant.yes.as_ref());
         let succeeded = own.holds && votes().all(|(_, result)| result.holds);
+        if succeeded {
+            self.transactions.claims.end(&attempt.part);
+        }
         let next = local.data.log.last().seq.next();
         let outcome = evaluation::combine(succeeded, own, Some(next), votes().map(|(_, result)| result));
         let changes_nothing = !own.changes(succeeded) && !votes().any(|(_, result)| result.changes(succeeded));

@@ -62,6 +62,7 @@
 //!   ([`KeyVersion`](crate::KeyVersion)). Only if the keys keep changing do they send a transaction.
 //! - Shared locks for a key that only one branch writes. It is locked exclusively in any case.
 
+mod claims;
 mod coordinator;
 mod durable_records;
 mod evaluation;

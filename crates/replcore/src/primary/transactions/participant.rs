@@ -38,12 +38,16 @@ impl Primary {
         if self.transactions.waiting_attempts.contains(&id) {
             return Ok(());
         }
+        self.transactions.claims.note(&part, &[]);
         if self.would_starve_a_list(local, &part) {
             self.send_final(local, id.home, id, TransactionBody::No { code: ErrorCode::Conflict });
             return Ok(());
         }
         match self.admit_part(local, state, &part)? {
             Admission::Admitted { new_fence, .. } => match evaluate(&local.data, state, &part)? {
+                Some(evaluated) if evaluated.result.holds && self.transactions.claims.are_in_the_way_of(&part) => {
+                    self.send_final(local, id.home, id, TransactionBody::No { code: ErrorCode::Conflict });
+                }
                 Some(evaluated) => self.prepare(local, id, age, part, evaluated, new_fence),
                 None => self.send_final(local, id.home, id, TransactionBody::No { code: ErrorCode::Invalid }),
             },

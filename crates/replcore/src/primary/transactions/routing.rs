@@ -110,6 +110,7 @@ impl Primary {
         self.tick_decided(local);
         self.tick_prepared(local);
         self.tick_final_messages(local);
+        self.transactions.claims.tick();
         if !self.transactions.finished.is_empty() {
             self.append_transaction(local, Batch::default());
         }

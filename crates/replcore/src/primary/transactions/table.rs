@@ -1,5 +1,6 @@
 //! What a primary remembers of the transactions of its term.
 
+use super::claims::Claims;
 use super::durable_records::{DecisionRecord, PreparedRecord};
 use super::evaluation::EvaluatedPart;
 use super::lock_table::{LockTable, LockedKey};
@@ -194,6 +195,7 @@ pub(crate) struct Transactions {
     pub(super) is_resumed: bool,
     pub(crate) locks: LockTable,
     pub(crate) recent_deletes: RecentDeletes,
+    pub(super) claims: Claims,
     /// The number of attempts begun in this term.
     pub(super) counter: u64,
     /// As home: undecided attempts by their counter, and by their request.
@@ -231,7 +233,7 @@ impl Hash for Transactions {
         let Transactions { is_rebuilt, locks, counter, attempts, prepared, decided, finished, .. } = self;
         (is_rebuilt, locks, counter, attempts, prepared, decided, finished).hash(hasher);
         (&self.on_commit, &self.waiters, &self.unlocked, &self.recent_deletes).hash(hasher);
-        (self.is_resumed, &self.final_messages).hash(hasher);
+        (self.is_resumed, &self.final_messages, &self.claims).hash(hasher);
         (&self.open_check, &self.next_check, self.checked_through).hash(hasher);
     }
 }
@@ -244,7 +246,7 @@ impl Transactions {
 
     pub(crate) fn needs_tick(&self) -> bool {
         let has_attempts = !(self.attempts.is_empty() && self.prepared.is_empty() && self.decided.is_empty());
-        has_attempts || !self.finished.is_empty() || !self.final_messages.is_empty()
+        has_attempts || !self.finished.is_empty() || !self.final_messages.is_empty() || !self.claims.is_empty()
     }
 
     /// The number of requests that wait for locks, votes or checks.

@@ -659,6 +659,7 @@ fn by_first_letter(transaction: &Transaction) -> Vec<(PartitionId, TransactionPa
             then: branch(&transaction.then),
             otherwise: branch(&transaction.otherwise),
             fence: transaction.fence.clone(),
+            rank: None,
         };
         (wanted, part)
     };

@@ -14,7 +14,7 @@ pub(crate) fn to_wire(partition: PartitionId, message: TransactionMessage) -> v1
     let TransactionMessage { attempt, from, body } = message;
     let body = match body {
         TransactionBody::Prepare { age, part } => {
-            let fence = part.fence.as_ref().map(fence_to_wire);
+            let (fence, rank) = (part.fence.as_ref().map(fence_to_wire), part.rank.map(Into::into));
             let (conditions, then, otherwise) = part_to_wire(*part);
             Wire::Prepare(v1::TransactionPrepare {
                 stamp: age.stamp.0,
@@ -24,6 +24,7 @@ pub(crate) fn to_wire(partition: PartitionId, message: TransactionMessage) -> v1
                 then,
                 otherwise,
                 fence,
+                rank,
             })
         }
         TransactionBody::Yes { prepared, result } => Wire::Yes(v1::TransactionYes {
@@ -62,7 +63,13 @@ pub(crate) fn from_wire(message: v1::BetweenPartitions) -> Result<TransactionMes
                 stamp: Stamp(prepare.stamp),
                 request: RequestId { client: prepare.client, counter: prepare.counter },
             },
-            part: Box::new(part_from_wire(prepare.conditions, prepare.then, prepare.otherwise, prepare.fence)?),
+            part: Box::new(part_from_wire(
+                prepare.conditions,
+                prepare.then,
+                prepare.otherwise,
+                prepare.fence,
+                prepare.rank,
+            )?),
         },
         Wire::Yes(yes) => TransactionBody::Yes {
             prepared: Seq(yes.prepared),
@@ -107,6 +114,7 @@ pub(crate) fn wire_bytes(message: &v1::BetweenPartitions) -> usize {
         Some(Wire::Prepare(prepare)) => {
             let steps = prepare.then.iter().chain(&prepare.otherwise).map(step).sum::<usize>();
             OVERHEAD_BYTES
+                + prepare.rank.map_or(0, |_| 2 * OVERHEAD_BYTES)
                 + prepare.fence.as_ref().map_or(0, |fence| fence.name.len() + 12 * (1 + fence.others.len()))
                 + steps
                 + prepare.conditions.iter().map(condition).sum::<usize>()
@@ -130,6 +138,7 @@ mod tests {
             then: vec![(3, TransactionOperation::Put { key: key.clone(), value: key.clone() })],
             otherwise: vec![(0, TransactionOperation::Get { key: key.clone() })],
             fence: Some(Fence::new(key, FencingToken(7))),
+            rank: Some(types::Rank { began: Stamp(2), number: 3, claim_ticks: 4 }),
         };
         let age = Age { stamp: Stamp(5), request: RequestId { client: 6, counter: 7 } };
         let result = PartResult { holds: true, then: vec![(3, OperationResult::NotFound)], otherwise: Vec::new() };

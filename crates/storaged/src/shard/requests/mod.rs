@@ -15,7 +15,7 @@ use crate::messaging::shard_inbox::{HeldPartition, HeldWrites};
 use dispatcher::{Failure, Response, answer_bytes};
 use replcore::{Answer, Event, Proposal, RequestDigest, RequestHandle, RoleSummary, TransactionProposal};
 use std::cell::Cell;
-use types::{ErrorCode, PartitionId, Stamp};
+use types::{ErrorCode, PartitionId, ProtocolLevel, Stamp};
 use wire::requests::{ClientOperation, LogOutcome};
 
 impl Shard {
@@ -92,10 +92,11 @@ impl Shard {
             ClientOperation::Get(key) => Event::read(handle, key, vouched_term),
             ClientOperation::ReadRange(read) => self.read_of_range(handle, read.query, read.partitions[0].1),
             ClientOperation::Collect(keys) => Event::ReadKeys { handle, keys },
-            ClientOperation::Transact(mut transaction, on_failure, log, mut ranges, id, stamp) => {
+            ClientOperation::Transact(mut transaction, on_failure, log, mut ranges, rank, id, stamp) => {
                 ranges.iter_mut().for_each(|listed| listed.at = offset.take_position(listed.at));
                 offset.take_transaction(&mut transaction);
-                let parts = transaction.split(self.context.view.partition_count);
+                let rank = rank.filter(|_| self.context.view.level >= ProtocolLevel::V0_8);
+                let parts = transaction.split_ranked(self.context.view.partition_count, rank);
                 let (digest, logs_outcome) = (digest(), log == LogOutcome::Always);
                 let proposal =
                     TransactionProposal { id, digest, stamp, parts, ranges, on_failure, logs_outcome, forget_before };

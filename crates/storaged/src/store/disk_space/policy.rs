@@ -80,6 +80,7 @@ mod tests {
                 Default::default(),
                 Default::default(),
                 Vec::new(),
+                None,
                 id,
                 stamp,
             )

@@ -2,6 +2,7 @@
 
 mod ancestor_sessions;
 mod bank_transfers;
+mod claims;
 mod compaction;
 mod configuration_page;
 mod console;

@@ -333,9 +333,9 @@ fn event_for(handle: RequestHandle, operation: ClientOperation, partitions: Part
             let digest = RequestDigest::of_mutation(&mutation);
             Event::Mutate { handle, proposal: Proposal { id, digest, stamp, mutation, forget_before } }
         }
-        ClientOperation::Transact(transaction, on_failure, log, ranges, id, stamp) => {
+        ClientOperation::Transact(transaction, on_failure, log, ranges, rank, id, stamp) => {
             let digest = RequestDigest::of_transaction(&transaction, on_failure);
-            let (parts, logs_outcome) = (transaction.split(partitions), log == LogOutcome::Always);
+            let (parts, logs_outcome) = (transaction.split_ranked(partitions, rank), log == LogOutcome::Always);
             let proposal =
                 TransactionProposal { id, digest, stamp, parts, ranges, on_failure, logs_outcome, forget_before };
             Event::Transact { handle, proposal: Box::new(proposal) }

@@ -39,8 +39,10 @@ fn seeds() -> Vec<Vec<u8>> {
     };
     let range = types::KeyRange::of_prefix("{tag}/".into()).after(b"{tag}/a").before("{tag}/z".into());
     let (on_failure, log) = (types::OnFailure::Cancel, wire::requests::LogOutcome::Always);
-    let transact =
-        |ranges| ClientOperation::Transact(Box::new(transaction.clone()), on_failure, log, ranges, id, stamp);
+    let rank = types::Rank { began: stamp, number: 3, claim_ticks: 4 };
+    let transact = |ranges| {
+        ClientOperation::Transact(Box::new(transaction.clone()), on_failure, log, ranges, Some(rank), id, stamp)
+    };
     let operations = [
         ClientOperation::Get(key.clone()),
         mutate(MutationKind::Put("value".into()), Condition::Value("old".into())),

@@ -40,6 +40,7 @@ fn seeds() -> Vec<Vec<u8>> {
         then: vec![(3, TransactionOperation::Put { key: "key".into(), value: "value".into() })],
         otherwise: vec![(0, TransactionOperation::Get { key: "key".into() })],
         fence: Some(Fence::new("jobs", FencingToken(7))),
+        rank: Some(types::Rank { began: Stamp(2), number: 3, claim_ticks: 4 }),
     };
     let age = Age { stamp: Stamp(5), request: RequestId { client: 6, counter: 7 } };
     let result = PartResult { holds: true, then: vec![(3, OperationResult::NotFound)], otherwise: Vec::new() };

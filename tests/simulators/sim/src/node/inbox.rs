@@ -275,7 +275,9 @@ impl Node {
                 Event::Mutate { handle, proposal: Proposal { id, digest, stamp, mutation, forget_before } }
             }
             RequestBody::Transact { id, stamp, transaction, ranges } => {
-                let (id, stamp, parts) = (*id, *stamp, transaction.split(ctx.plan.partition_count()));
+                let claim_ticks = [0, 0, 3, 10][id.counter as usize % 4];
+                let rank = ctx.plan.has_claims.then_some(types::Rank { began: *stamp, number: id.client, claim_ticks });
+                let (id, stamp, parts) = (*id, *stamp, transaction.split_ranked(ctx.plan.partition_count(), rank));
                 let on_failure = crate::transaction_client::on_failure(id.counter);
                 let digest = RequestDigest::of_transaction(transaction, on_failure).with_ranges(ranges);
                 // P71 (settled retries): clients of 0.6 don't ask for it.
