@@ -121,9 +121,11 @@ pub enum Event {
         /// As in [`Event::read_range`].
         at: Seq,
     },
-    /// Five seconds have passed. Needed only while the replica has [snapshots](crate::Replica::range_snapshots), which end if
-    /// their readers stay silent.
-    AgeSnapshots,
+    /// Five seconds have passed. Needed only while the replica [keeps something for readers](crate::Replica::keeps_for_readers),
+    /// which ends if they stay away.
+    Age,
+    /// P101 (index of names): the node has no memory for this replica's index.
+    DropNames,
     /// The node has no memory for the old values of this snapshot.
     EndSnapshot { id: RangeSnapshotId },
     /// The answer to [`Effect::ScanState`](crate::Effect::ScanState).

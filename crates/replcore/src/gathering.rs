@@ -39,7 +39,18 @@ impl<Refusal> Gathering<Refusal> {
             Ok(_) => self.parts.push(RangePart { has_changed: true, ..RangePart::new(partition, Page::default()) }),
             Err(refusal) => drop(self.first_refusal.get_or_insert(refusal)),
         }
-        self.open -= 1;
+        self.have_answered(1)
+    }
+
+    /// As [`Gathering::add`], for one or more [glances](crate::Glances). They have no keys.
+    pub fn add_glances(&mut self, mut parts: Vec<RangePart>) -> Option<Result<Answer, Refusal>> {
+        let count = parts.len();
+        self.parts.append(&mut parts);
+        self.have_answered(count)
+    }
+
+    fn have_answered(&mut self, partitions: usize) -> Option<Result<Answer, Refusal>> {
+        self.open -= partitions;
         (self.open == 0).then(|| match self.first_refusal.take() {
             Some(refusal) if self.parts.is_empty() => Err(refusal),
             _ => Ok(Answer::RangeParts(std::mem::take(&mut self.parts))),

@@ -116,7 +116,7 @@ pub use message::{Body, Chunk, Message, PromiseCount, SnapshotId};
 pub use message_check::{Verdict, check_message};
 pub use primary::filling::Hindrance;
 pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
-pub use read_confirmation::{CountAnswer, NodeRounds, VouchingNode, believed_term};
+pub use read_confirmation::{CountAnswer, Glances, NodeRounds, VouchingNode, believed_term};
 pub use recovery::{Recovered, Recovery};
 pub use replica::{Replica, RoleSummary};
 pub use request_digest::RequestDigest;

@@ -3,10 +3,11 @@
 //! One budget covers everything that grows with the load. Half of it belongs to the replicas. They draw from one
 //! account, and when it runs low, they give up memory in this order:
 //!
-//! 1. **History for watchers.** A watcher that needs more of it starts again from the current state.
-//! 2. **The log for replicas that are behind**, longest logs first. Such a replica gets a snapshot.
-//! 3. **Old values for snapshots**, beyond a small reserve. The largest snapshot ends, and its reader is told.
-//! 4. **New writes.** They are refused as overloaded while the log waits for the state, or remembered requests take up
+//! 1. **The index of names.** Counts and lists then read the state.
+//! 2. **History for watchers.** A watcher that needs more of it starts again from the current state.
+//! 3. **The log for replicas that are behind**, longest logs first. Such a replica gets a snapshot.
+//! 4. **Old values for snapshots**, beyond a small reserve. The largest snapshot ends, and its reader is told.
+//! 5. **New writes.** They are refused as overloaded while the log waits for the state, or remembered requests take up
 //!    everything. P28 (request IDs): a request that is forgotten early could take effect twice.
 //!
 //! The other half: a quarter for what clients and peers have in flight, an eighth for the state's cache, and an eighth
@@ -58,6 +59,8 @@ pub struct MemoryUse {
     pub history: usize,
     /// P96 (snapshots of ranges): old values.
     pub snapshots: usize,
+    /// P101 (index of names).
+    pub names: usize,
 }
 
 impl MemoryUse {
@@ -67,6 +70,7 @@ impl MemoryUse {
         self.log = self.log + after.log - before.log;
         self.history = self.history + after.history - before.history;
         self.snapshots = self.snapshots + after.snapshots - before.snapshots;
+        self.names = self.names + after.names - before.names;
     }
 
     /// What a client or a replica relies on.
@@ -120,6 +124,7 @@ impl MemoryBudget {
             log_bytes_max: small,
             history_bytes_max: usual.history_bytes_max.min(small),
             old_values_bytes_max: self.snapshots_max(MemoryUse::default()),
+            names_bytes_max: self.names_max(MemoryUse::default()),
             ..usual
         }
     }
@@ -158,6 +163,11 @@ impl MemoryBudget {
     /// How much may stay for watchers.
     pub fn history_max(self, used: MemoryUse) -> usize {
         (self.replicas() / 5 * KEPT).saturating_sub(used.needed()).min(self.replicas() / 8)
+    }
+
+    /// How much all indexes of names may take.
+    pub fn names_max(self, used: MemoryUse) -> usize {
+        (self.replicas() / 5 * KEPT).saturating_sub(used.needed() + used.history).min(self.replicas() / 8)
     }
 
     /// P28 (request IDs): how much one of `partitions` may use to remember requests, if it uses `own` now.

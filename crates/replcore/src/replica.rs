@@ -472,7 +472,13 @@ impl Replica {
             log: log.memory_bytes() + overlay.memory_bytes(),
             history: log.history_bytes(),
             snapshots: self.range_snapshots().map(|(_, bytes)| bytes).sum(),
+            names: if let Role::Primary(primary) = &self.role { primary.names_bytes() } else { 0 },
         }
+    }
+
+    /// Whether it has snapshots or an index of names, and so needs [`Event::Age`].
+    pub fn keeps_for_readers(&self) -> bool {
+        matches!(&self.role, Role::Primary(primary) if primary.keeps_for_readers())
     }
 
     /// P96 (snapshots of ranges): those that are open here, each with the memory that it takes.

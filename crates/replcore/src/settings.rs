@@ -25,6 +25,8 @@ pub struct Settings {
     pub history_bytes_max: usize,
     /// P96 (snapshots of ranges): bytes of old values that one snapshot may keep. Beyond this, it ends.
     pub old_values_bytes_max: usize,
+    /// P101 (index of names): bytes that the index may take. With 0, there is none.
+    pub names_bytes_max: usize,
     /// Time without an answer before a message is repeated. It doubles with each repetition, up to sixteen times this.
     pub resend_ticks: u32,
     /// Time without new entries before a follower is told in a message of its own what is committed. New entries tell it
@@ -47,6 +49,7 @@ impl Default for Settings {
             log_bytes_max: 16 << 20,
             history_bytes_max: 256 << 10,
             old_values_bytes_max: 64 << 20,
+            names_bytes_max: 0,
             resend_ticks: 5,
             quiet_ticks: 1,
             stuck_ticks: 25,

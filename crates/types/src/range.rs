@@ -62,7 +62,8 @@ impl KeyRange {
             && !self.hides(key)
     }
 
-    fn hides(&self, key: &[u8]) -> bool {
+    /// Whether the key is left out because it belongs to a namespace.
+    pub fn hides(&self, key: &[u8]) -> bool {
         self.hides_namespaces && namespaces::is_hidden(key, &self.prefix)
     }
 

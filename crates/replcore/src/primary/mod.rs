@@ -7,6 +7,7 @@
 //! - `replication.rs`: sends entries to the followers and commits them
 //! - `reads.rs`: confirms reads and answers them
 //! - `scans.rs` with `pages.rs` and `gaps.rs`, `key_expiry.rs`, `fencing.rs`, `transactions/`: what clients can do beyond single writes and reads
+//! - `glance.rs` with `names.rs`: answers some reads of ranges from memory
 //! - `range_snapshots/`: keeps old values for readers that need a range as it was
 //! - `expired_keys.rs`: deletes keys whose TTL is over before a request sees them
 //! - `lease_keys.rs`: deletes the keys of a lease that has ended, and reports when they are gone
@@ -19,10 +20,12 @@ pub(crate) mod fencing;
 pub(crate) mod filling;
 mod follower_progress;
 mod gaps;
+mod glance;
 mod key_expiry;
 mod lag;
 mod lease_keys;
 mod mutations;
+mod names;
 pub(crate) mod pages;
 mod range_snapshots;
 mod read_queue;
@@ -43,6 +46,7 @@ use fence_records::FenceRecords;
 use follower_progress::FollowerProgress;
 use key_expiry::KeyExpiry;
 use lag::Lag;
+use names::Names;
 use range_snapshots::RangeSnapshots;
 use read_queue::{ReadKind, ReadQueue};
 use rustc_hash::FxHashSet;
@@ -69,6 +73,7 @@ pub(crate) struct Primary {
     uncommitted_bytes: usize,
     reads: ReadQueue,
     scans: Scans,
+    names: Names,
     range_snapshots: RangeSnapshots,
     transactions: Transactions,
     key_expiry: KeyExpiry,
@@ -128,6 +133,7 @@ impl Primary {
             uncommitted_bytes: 0,
             reads: ReadQueue::default(),
             scans: Scans::default(),
+            names: Names::default(),
             range_snapshots: RangeSnapshots::default(),
             transactions: Transactions::new(start),
             key_expiry: KeyExpiry::default(),
@@ -197,7 +203,11 @@ impl Primary {
             Event::ReadPage { handle, query } => self.on_read(local, handle, ReadKind::Page(Box::new(query))),
             Event::CheckRange { handle, listed } => self.on_read(local, handle, ReadKind::Check(listed, None)),
             Event::InSnapshot { handle, id, query, at } => self.on_snapshot_request(local, handle, id, *query, at),
-            Event::AgeSnapshots => self.range_snapshots.open.age(),
+            Event::Age => {
+                self.range_snapshots.open.age();
+                self.names.age();
+            }
+            Event::DropNames => self.names.give_up(),
             Event::EndSnapshot { id } => self.range_snapshots.open.end(id),
             Event::Scanned { handle, applied, records, ended } => {
                 self.on_scanned(local, state, handle, pages::Stored::new(applied, records, ended))?;

@@ -189,7 +189,7 @@ impl Primary {
     }
 
     /// P75 (lists): whether a range has changed. `None` while that is open.
-    fn check_range(&self, local: &LocalReplica, listed: &ListedRange) -> Option<Answer> {
+    pub(super) fn check_range(&self, local: &LocalReplica, listed: &ListedRange) -> Option<Answer> {
         match local.data.first_change(std::slice::from_ref(listed), local.data.committed) {
             Some(_) => Some(Answer::ConditionFailed { version: None }),
             // Its home may have decided, so the change may have happened already.
@@ -234,8 +234,15 @@ impl Primary {
         if handle == RequestHandle::own(self.term, RecordKind::Fence) {
             return self.on_fence_records(local, state, page);
         }
+        if handle == RequestHandle::own(self.term, RecordKind::User) {
+            self.on_page_of_names(local, page);
+            return Ok(());
+        }
         if scan.query.snapshot.is_some() {
             return self.answer_page_of_snapshot(local, state, handle, scan, page);
+        }
+        if scan.query.kind == RecordKind::User && (scan.query.purpose == RangePurpose::Count || page.items.is_empty()) {
+            self.wish_for_names(local);
         }
         if scan.query.purpose == RangePurpose::Count {
             return self.answer_page_to_count(local, state, handle, page);

@@ -198,6 +198,7 @@ impl Primary {
             local.outbox.reply(write.handle, answer);
         }
         local.data.commit_through(by_majority);
+        self.names.on_commit(&local.data, local.settings.names_bytes_max);
         self.on_transactions_committed(local);
         if begins_to_serve {
             self.list_expiring_keys(local);

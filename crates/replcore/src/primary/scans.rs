@@ -103,10 +103,16 @@ impl Scans {
         local.outbox.push(Effect::ScanState { handle, generation: local.data.generation, query });
     }
 
-    /// Begins to read a page of hidden records for the primary itself.
+    /// Begins to read a page for the primary itself: of hidden records, or of the names of keys.
     pub(super) fn begin_own(&mut self, local: &mut LocalReplica, term: Term, kind: RecordKind, after: &[u8]) {
         let query = RangeQuery::new(KeyRange::default().after(after), RangePurpose::Scan);
-        let query = RangeQuery { kind, records_max: OWN_PAGE_RECORDS, bytes_max: OWN_PAGE_BYTES, ..query };
+        let query = RangeQuery {
+            kind,
+            records_max: OWN_PAGE_RECORDS,
+            bytes_max: OWN_PAGE_BYTES,
+            names_only: kind == RecordKind::User,
+            ..query
+        };
         self.begin(local, RequestHandle::own(term, kind), Scan::new(query));
     }
 
@@ -211,7 +217,7 @@ impl Scans {
     /// The term is over.
     pub(super) fn refuse_all(self, term: Term, refusal: &Answer, outbox: &mut Outbox) {
         let handles = self.reading.into_keys().chain(self.locked.into_keys());
-        let own = [RecordKind::Expiry, RecordKind::Fence].map(|kind| RequestHandle::own(term, kind));
+        let own = [RecordKind::Expiry, RecordKind::Fence, RecordKind::User].map(|kind| RequestHandle::own(term, kind));
         handles.filter(|handle| !own.contains(handle)).for_each(|handle| outbox.reply(handle, refusal.clone()));
     }
 }

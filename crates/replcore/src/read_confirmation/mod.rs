@@ -7,9 +7,11 @@
 //!
 //! [`Event::read`] chooses between them. A read that has to wait for a lock follows the first rule anyway.
 
+mod glances;
 mod node_rounds;
 mod vouching;
 
+pub use glances::Glances;
 pub use node_rounds::{CountAnswer, NodeRounds};
 pub use vouching::{VouchingNode, believed_term};
 

@@ -36,6 +36,8 @@ struct PeerRounds {
     confirmed: FxHashMap<PartitionId, (Term, PromiseCount)>,
     /// Questions since the last round.
     new: Vec<Question>,
+    /// P100 (glances): the next round is needed even without questions.
+    is_wanted: bool,
     /// Rounds without an answer, the oldest first.
     open: VecDeque<(u64, Vec<Question>)>,
     /// The number of questions in these rounds.
@@ -45,9 +47,9 @@ struct PeerRounds {
 
 impl Hash for PeerRounds {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let PeerRounds { confirmed, new, open, questions, last_round } = self;
+        let PeerRounds { confirmed, new, is_wanted, open, questions, last_round } = self;
         hash_table(confirmed, hasher);
-        (new, open, questions, last_round).hash(hasher);
+        (new, is_wanted, open, questions, last_round).hash(hasher);
     }
 }
 
@@ -100,13 +102,33 @@ impl NodeRounds {
         }
     }
 
+    /// The peer's count when its replica last confirmed this term.
+    pub(super) fn confirmed_at(&self, peer: NodeId, partition: PartitionId, term: Term) -> Option<PromiseCount> {
+        let (confirmed, promises) = self.0.get(&peer)?.confirmed.get(&partition)?;
+        (*confirmed == term).then_some(*promises)
+    }
+
+    /// Makes sure that [`NodeRounds::begin`] asks the peer, and returns the number of that round.
+    pub(super) fn next_round(&mut self, peer: NodeId) -> u64 {
+        let peer = self.0.entry(peer).or_default();
+        peer.is_wanted = true;
+        peer.last_round + 1
+    }
+
+    /// Whether this round was asked at all.
+    pub(super) fn has_asked(&self, peer: NodeId, round: u64) -> bool {
+        self.0.get(&peer).is_some_and(|peer| round <= peer.last_round)
+    }
+
     /// Begins a round with every peer for which there are new questions, and returns what to ask. To be called when the
     /// replicas have been flushed.
     pub fn begin(&mut self) -> impl Iterator<Item = (NodeId, Message)> + '_ {
-        self.0.iter_mut().filter(|(_, peer)| !peer.new.is_empty()).map(|(node, peer)| {
-            peer.last_round += 1;
+        self.0.iter_mut().filter(|(_, peer)| peer.is_wanted || !peer.new.is_empty()).map(|(node, peer)| {
+            (peer.last_round, peer.is_wanted) = (peer.last_round + 1, false);
             peer.questions += peer.new.len();
-            peer.open.push_back((peer.last_round, std::mem::take(&mut peer.new)));
+            if !peer.new.is_empty() {
+                peer.open.push_back((peer.last_round, std::mem::take(&mut peer.new)));
+            }
             while peer.questions > QUESTIONS_MAX
                 && let Some((_, forgotten)) = peer.open.pop_front()
             {

@@ -45,7 +45,11 @@ pub(super) struct Alone {
 
 impl Alone {
     pub(super) fn new(level: ProtocolLevel) -> Alone {
-        let replica = Replica::new(NodeId(1), PartitionId(0), Epoch(1), Settings::default(), Recovered::default());
+        Alone::with(level, Settings::default())
+    }
+
+    pub(super) fn with(level: ProtocolLevel, settings: Settings) -> Alone {
+        let replica = Replica::new(NodeId(1), PartitionId(0), Epoch(1), settings, Recovered::default());
         let (replica, ended) = (replica.unwrap(), EndedGrants::default());
         let mut alone = Alone { replica, state: Memory::default(), requests: 0, now_ms: 0, scanned: 0, ended };
         alone.replica.set_boot(BootId(1), level);

@@ -3,6 +3,7 @@
 mod aging;
 mod alone;
 mod cluster;
+mod glances;
 mod hashes;
 mod hostile_messages;
 mod limits;

@@ -99,11 +99,11 @@ fn a_snapshot_ends_with_its_reader() {
     let mut alone = Alone::with_keys("a");
     let at = alone.open(0);
     for _ in 0..3 {
-        (0..6).for_each(|_| drop(alone.step(Event::AgeSnapshots)));
+        (0..6).for_each(|_| drop(alone.step(Event::Age)));
         assert_eq!(alone.keys(after(""), at, false).unwrap(), "a");
         alone.ask(query(RangePurpose::Keep, after("")), Seq(0));
     }
-    (0..7).for_each(|_| drop(alone.step(Event::AgeSnapshots)));
+    (0..7).for_each(|_| drop(alone.step(Event::Age)));
     assert_eq!((alone.keys(after(""), at, false), alone.replica.memory_use().snapshots), (LOST, 0));
 }
 

@@ -77,6 +77,7 @@ pub(crate) fn show_memory(budget: MemoryBudget, replicas: MemoryUse, index: usiz
         ("log", replicas.log),
         ("history", replicas.history),
         ("snapshots", replicas.snapshots),
+        ("names", replicas.names),
         ("traffic", memory::used()),
         ("cache", budget.cache()),
         ("index", index),

@@ -18,4 +18,5 @@ pub(crate) mod reply_to;
 pub(crate) mod reports;
 pub(crate) mod session_state;
 pub(crate) mod shard_inbox;
+pub(crate) mod shard_read;
 pub(crate) mod voucher;

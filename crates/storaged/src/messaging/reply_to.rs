@@ -7,7 +7,7 @@ use dispatcher::{Failure, Response, ResponseSlot, is_repeatable_read};
 use parking_lot::Mutex;
 use replcore::{Answer, Gathering};
 use std::sync::Arc;
-use types::{ErrorCode, NodeId, PartitionId, View};
+use types::{ErrorCode, NodeId, PartitionId, RangePart, View};
 use wire::requests::ClientOperation;
 
 #[derive(Debug)]
@@ -48,6 +48,12 @@ impl Whole {
         let whole = self.gathering.add(partition, result);
         self.memory.set(self.gathering.bytes());
         whole.and_then(|result| Some((self.reply_to.take()?, Response { node: part.node, result })))
+    }
+
+    /// As [`Whole::add`], for P100 (glances).
+    pub(crate) fn add_glances(&mut self, node: NodeId, parts: Vec<RangePart>) -> Option<(ReplyTo, Response)> {
+        let result = self.gathering.add_glances(parts)?;
+        Some((self.reply_to.take()?, Response { node, result }))
     }
 }
 

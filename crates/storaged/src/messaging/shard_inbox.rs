@@ -3,7 +3,7 @@
 use crate::messaging::apply_scope::ApplyScope;
 use crate::messaging::client_request::ClientRequest;
 use crate::messaging::outbox::client::ClientOutbox;
-use crate::messaging::reply_to::ReplyTo;
+use crate::messaging::shard_read::ShardRead;
 use crate::watches::WatchInput;
 use dispatcher::ResponseSlot;
 use engine::Keyspace;
@@ -24,14 +24,15 @@ pub(crate) type AppliedPositions = BTreeMap<PartitionId, (Generation, Seq)>;
 
 /// What other tasks send to a shard.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "the queue is short, and a box would cost each call an allocation")]
 pub(crate) enum ShardInput {
     /// One client's batch, with the numbers that the client chose.
     ClientRequests { outbox: Arc<ClientOutbox>, requests: Vec<(u64, ClientRequest)> },
     /// A single call.
     ClientRequest(ResponseSlot, ClientRequest),
+    /// A request of the node itself. It goes to one replica, whose answer comes back as it is.
+    OwnRequest(ResponseSlot, ClientRequest),
     /// This shard's partitions in a read of a range that another shard has received.
-    RangeParts(Vec<(ReplyTo, ClientRequest)>),
+    RangeRead(Box<ShardRead>),
     /// One peer's batch, in the order in which the peer sent it.
     PeerMessages { from: NodeId, messages: Vec<(PartitionId, Message)> },
     /// Messages for the primaries of these partitions, from the primaries of other partitions.
@@ -151,11 +152,11 @@ impl ShardHandle {
         self.inputs.try_send(input).is_ok()
     }
 
-    /// Returns the parts if the queue is full.
-    pub(crate) fn offer_parts(&self, parts: Vec<(ReplyTo, ClientRequest)>) -> Vec<(ReplyTo, ClientRequest)> {
-        let Ok(place) = self.inputs.try_reserve() else { return parts };
-        place.send(ShardInput::RangeParts(parts));
-        Vec::new()
+    /// Returns the read if the queue is full.
+    pub(crate) fn offer_read(&self, read: ShardRead) -> Option<ShardRead> {
+        let Ok(place) = self.inputs.try_reserve() else { return Some(read) };
+        place.send(ShardInput::RangeRead(Box::new(read)));
+        None
     }
 
     /// Sends an input, and waits while the queue is full.

@@ -7,7 +7,6 @@
 use crate::control::storage_report::stored_sizes;
 use crate::messaging::apply_scope::ApplyScope;
 use crate::messaging::client_request::ClientRequest;
-use crate::messaging::reply_to::ReplyTo;
 use crate::messaging::reports::request_counts::RequestCounts;
 use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::AcceptedNode;
@@ -126,7 +125,7 @@ async fn request(node: &AcceptedNode, partition: PartitionId, operation: ClientO
     let deadline = node.clock.now().after_ms(COUNT_MAX.as_millis() as u64);
     let request = ClientRequest { partition, operation, deadline, vouched_term: None, fence_question: None };
     let (slot, response) = ResponseSlot::new(false);
-    node.shards.of(partition).send(ShardInput::RangeParts(vec![(ReplyTo::Call(slot), request)])).await;
+    node.shards.of(partition).send(ShardInput::OwnRequest(slot, request)).await;
     response.await.0.result.ok()
 }
 

@@ -29,6 +29,8 @@ pub(crate) struct BurstOutput {
     pub(super) answered: Vec<Answered>,
     /// Approximate bytes of the keys and values that the burst has taken in.
     pub(super) bytes: usize,
+    /// The keys that it has counted at a glance.
+    pub(super) counted: u64,
 }
 
 struct PeerMessages {

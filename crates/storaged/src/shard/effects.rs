@@ -114,7 +114,7 @@ impl Shard {
             // This shard holds the receiver.
             let _sent = self.completions.send(Completion::CatchUpWatches);
         }
-        self.output.bytes = 0;
+        (self.output.bytes, self.output.counted) = (0, 0);
         if self.has_failed() {
             return;
         }

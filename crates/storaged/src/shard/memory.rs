@@ -94,6 +94,15 @@ impl ShardMemory {
         sizes.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(id, _)| id)
     }
 
+    /// P101 (index of names): the slot with the largest index, if this shard's take more than their share.
+    pub(super) fn names_to_drop(&self, replicas: &Replicas) -> Option<usize> {
+        if self.used.names == 0 || self.used.names <= self.account.budget().names_max(self.account.used()) / self.shards
+        {
+            return None;
+        }
+        replicas.slots().max_by_key(|slot| replicas.get(*slot).map(|hosted| hosted.memory.names))
+    }
+
     /// Decides how much history for watchers stays when the logs are trimmed next.
     pub(super) fn limit_history(&self, replicas: &mut Replicas) {
         let total = self.account.budget().history_max(self.account.used()) / self.shards;

@@ -49,7 +49,7 @@ use types::{ErrorCode, PartitionId, View};
 const BURST_INPUTS_MAX: usize = 256;
 /// A burst also ends after events with about this many bytes, because they become one submission to the log.
 pub(super) const BURST_BYTES_MAX: usize = 4 << 20;
-/// How often old requests are forgotten, the memory for them is divided again, and snapshots age.
+/// How often old requests are forgotten, the memory for them is divided again, and snapshots and indexes of names age.
 const FORGET_EVERY: Duration = Duration::from_secs(5);
 
 /// The parts of the node that a shard uses.
@@ -197,7 +197,7 @@ impl Shard {
                 _ = forgetting.tick() => {
                     self.now = self.context.clock.now();
                     self.forget_requests();
-                    self.tell_snapshots(&Event::AgeSnapshots);
+                    self.tell_keepers(&Event::Age);
                 }
             }
             // Let other tasks send their inputs first. That makes bursts larger, with fewer fsyncs and messages.
@@ -207,7 +207,7 @@ impl Shard {
             self.tick_if_due();
             self.continue_waiting_requests();
             self.propose_expired();
-            self.limit_snapshots();
+            self.limit_memory_for_readers();
             self.end_burst();
             self.slow_requests.worked_since(began);
         }
@@ -244,7 +244,8 @@ impl Shard {
                 self.metrics.requests(1);
                 self.receive(ReplyTo::Call(slot), request);
             }
-            ShardInput::RangeParts(parts) => parts.into_iter().for_each(|(to, part)| self.admit(to, part, None)),
+            ShardInput::OwnRequest(slot, request) => self.admit(ReplyTo::Call(slot), request, None),
+            ShardInput::RangeRead(read) => self.read_share(*read),
             ShardInput::PeerMessages { from, messages } => {
                 self.metrics.messages_received(messages.len());
                 for (partition, message) in messages {

@@ -24,6 +24,7 @@ pub(crate) struct MemoryAccount {
     log: AtomicUsize,
     history: AtomicUsize,
     snapshots: AtomicUsize,
+    names: AtomicUsize,
     /// The log trimmer is notified once when the log takes this many bytes.
     trims_at: AtomicUsize,
     log_is_long: Notify,
@@ -40,6 +41,7 @@ impl MemoryAccount {
             log: AtomicUsize::new(0),
             history: AtomicUsize::new(0),
             snapshots: AtomicUsize::new(0),
+            names: AtomicUsize::new(0),
             trims_at: AtomicUsize::new(budget.trims_at(0)),
             log_is_long: Notify::new(),
             pace: Mutex::default(),
@@ -74,6 +76,7 @@ impl MemoryAccount {
             log: self.log.load(Ordering::Relaxed),
             history: self.history.load(Ordering::Relaxed),
             snapshots: self.snapshots.load(Ordering::Relaxed),
+            names: self.names.load(Ordering::Relaxed),
         }
     }
 
@@ -83,6 +86,7 @@ impl MemoryAccount {
         self.requests.fetch_add(after.requests.wrapping_sub(before.requests), Ordering::Relaxed);
         self.history.fetch_add(after.history.wrapping_sub(before.history), Ordering::Relaxed);
         self.snapshots.fetch_add(after.snapshots.wrapping_sub(before.snapshots), Ordering::Relaxed);
+        self.names.fetch_add(after.names.wrapping_sub(before.names), Ordering::Relaxed);
         self.log.fetch_add(after.log.wrapping_sub(before.log), Ordering::Relaxed);
         let trims_at = self.trims_at.load(Ordering::Relaxed);
         let is_long = self.log.load(Ordering::Relaxed) >= trims_at;

@@ -38,6 +38,9 @@ pub struct Counts {
     pub transactions: u64,
     /// Pages returned to scans.
     pub pages: u64,
+    /// Parts of ranges that were read at a glance, and those of them that needed the index of names.
+    pub glances: u64,
+    pub indexed_glances: u64,
     /// Lists that were answered.
     pub lists: u64,
     /// Those of them that needed a second round.
@@ -82,6 +85,8 @@ impl Counts {
             wiped: self.wiped + other.wiped,
             transactions: self.transactions + other.transactions,
             pages: self.pages + other.pages,
+            glances: self.glances + other.glances,
+            indexed_glances: self.indexed_glances + other.indexed_glances,
             lists: self.lists + other.lists,
             checked_lists: self.checked_lists + other.checked_lists,
             snapshot_lists: self.snapshot_lists + other.snapshot_lists,

@@ -239,6 +239,7 @@ impl Plan {
             log_bytes_max: [50, 300, 3_000, 16 << 20][random.index(4)],
             history_bytes_max: [0, 200, 2_000, 256 << 10][random.index(4)],
             old_values_bytes_max: if fast { 500 } else { 64 << 20 },
+            names_bytes_max: 0,
         };
         let mut plan = Plan {
             scenario,
@@ -290,6 +291,7 @@ impl Plan {
     pub(crate) fn with_options_of(mut self, seed: u64) -> Plan {
         if seed / 8 % 2 == 1 {
             self.has_claims = true;
+            self.settings.names_bytes_max = if seed.is_multiple_of(3) { 600 } else { 1 << 20 };
         }
         self
     }

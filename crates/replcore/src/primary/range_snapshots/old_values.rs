@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use types::{Change, KeyRange, Lifetime, RangeQuery, RangeSnapshotId, Record, RecordKey, RecordKind, Seq, Time};
 
-/// A snapshot ends when its reader has been silent for more than so many [`AgeSnapshots`](crate::Event::AgeSnapshots).
+/// A snapshot ends when its reader has been silent for more than so many [`Age`](crate::Event::Age).
 const SILENT_AGES_MAX: u32 = 6;
 /// The memory of a snapshot without its range, and of an old value without its key and value.
 const SNAPSHOT_BYTES: usize = 320;

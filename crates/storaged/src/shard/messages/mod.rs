@@ -75,6 +75,7 @@ impl Shard {
 
     /// P17 (confirmed reads): a peer's count confirms the reads of many partitions.
     fn on_promises_counted(&mut self, from: NodeId, round: u64, promises: PromiseCount) {
+        self.confirm_glances(from, round, promises);
         let CountAnswer { confirmed, unconfirmed } = self.peers.rounds.on_counted(from, round, promises);
         for (partition, message) in confirmed {
             self.step(self.slot_of(partition), Event::Message { from, message });
@@ -133,5 +134,6 @@ impl Shard {
         for slot in self.replicas.slots() {
             self.step(slot, event.clone());
         }
+        self.give_up_glances(true);
     }
 }

@@ -13,6 +13,10 @@ pub(in crate::shard) struct Peers {
 }
 
 impl Peers {
+    pub(in crate::shard) fn rounds_mut(&mut self) -> &mut NodeRounds {
+        &mut self.rounds
+    }
+
     pub(in crate::shard) fn down(&self) -> Vec<NodeId> {
         self.periods.iter().filter(|(_, period)| period.is_none()).map(|(peer, _)| *peer).collect()
     }

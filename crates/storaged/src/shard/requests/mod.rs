@@ -1,6 +1,7 @@
 //! Clients' requests on their way to the replicas, and the answers on their way back.
 
 mod admission;
+mod glances;
 mod ranges;
 pub(super) mod state;
 
@@ -41,6 +42,7 @@ impl Shard {
     }
 
     pub(super) fn time_out_requests(&mut self) {
+        self.give_up_glances(self.requests.is_stopping());
         for (partition, handles) in self.requests.pending.expired(self.now) {
             self.step(self.slot_of(partition), Event::RequestsTimedOut { handles });
         }

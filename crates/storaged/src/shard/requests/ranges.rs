@@ -1,13 +1,13 @@
-//! P74 (one request for each node): divides a read of a range among the partitions that this node leads.
+//! P74 (one request for each node): divides a read of a range among the shards whose partitions this node leads.
 
 use crate::messaging::client_request::ClientRequest;
 use crate::messaging::reply_to::{ReplyTo, Whole};
+use crate::messaging::shard_read::ShardRead;
 use crate::shard::worker::Shard;
 use replcore::{Event, Gathering, RequestHandle};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::{ErrorCode, PartitionId, RangePurpose, RangeQuery, Seq};
-use wire::ranges::RangeRead;
 use wire::requests::ClientOperation;
 
 const TOO_MANY_READS: &str = "the node has too many scans and counts to read this one in time; try again later";
@@ -33,37 +33,48 @@ impl Shard {
         let whole = Whole::new(reply_to, gathering, &request.operation);
         let mut by_shard: BTreeMap<usize, Vec<_>> = BTreeMap::new();
         for &(partition, at) in led {
-            let part = RangeRead { query: read.query.clone(), partitions: vec![(partition, at)] };
-            let part = ClientRequest::new(partition, ClientOperation::ReadRange(Box::new(part)), request.deadline);
-            let of_shard = by_shard.entry(self.context.shards.index_of(partition)).or_default();
-            of_shard.push((ReplyTo::Part(whole.clone(), partition, lane.map(|lane| load.take_place(lane))), part));
+            by_shard.entry(self.context.shards.index_of(partition)).or_default().push((partition, at));
         }
-        drop(whole);
-        let here = by_shard.remove(&self.context.index).unwrap_or_default();
-        for (index, parts) in by_shard {
-            for (reply_to, part) in self.context.shards.at(index).offer_parts(parts) {
-                self.refuse(reply_to, part.partition, ErrorCode::Overloaded, None);
+        let deadline = request.deadline;
+        let share =
+            |partitions| ShardRead { whole: whole.clone(), query: read.query.clone(), partitions, lane, deadline };
+        let here = by_shard.remove(&self.context.index).map(share);
+        for (index, partitions) in by_shard {
+            let Some(refused) = self.context.shards.at(index).offer_read(share(partitions)) else { continue };
+            for (partition, _) in refused.partitions {
+                self.refuse(
+                    ReplyTo::Part(refused.whole.clone(), partition, None),
+                    partition,
+                    ErrorCode::Overloaded,
+                    None,
+                );
             }
         }
-        here.into_iter().for_each(|(reply_to, part)| self.admit(reply_to, part, None));
+        drop(whole);
+        if let Some(here) = here {
+            self.read_share(here);
+        }
     }
 
-    /// Gives an event to each replica that has snapshots.
-    pub(in crate::shard) fn tell_snapshots(&mut self, event: &Event) {
+    /// Gives an event to each replica that has snapshots or an index of names.
+    pub(in crate::shard) fn tell_keepers(&mut self, event: &Event) {
         for slot in self.replicas.slots() {
-            if self.replicas.get(slot).is_some_and(|hosted| hosted.replica.range_snapshots().next().is_some()) {
+            if self.replicas.get(slot).is_some_and(|hosted| hosted.replica.keeps_for_readers()) {
                 self.step(slot, event.clone());
             }
         }
     }
 
-    /// P96 (snapshots of ranges): ends a snapshot if the memory for old values is full.
-    pub(in crate::shard) fn limit_snapshots(&mut self) {
+    /// Ends an index of names, or a snapshot, if the memory for those is full.
+    pub(in crate::shard) fn limit_memory_for_readers(&mut self) {
+        if let Some(slot) = self.memory.names_to_drop(&self.replicas) {
+            self.step(slot, Event::DropNames);
+        }
         if let Some(id) = self.memory.snapshot_to_end(&self.replicas) {
             tracing::warn!(
                 "a snapshot has ended, because its old values took too much memory; if this happens often, give the node more with --memory"
             );
-            self.tell_snapshots(&Event::EndSnapshot { id });
+            self.tell_keepers(&Event::EndSnapshot { id });
         }
     }
 

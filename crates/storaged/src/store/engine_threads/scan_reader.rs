@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use types::{RangeQuery, Record, Seq};
+use types::{RangeQuery, Record, RecordKind, Seq};
 
 /// One page to read.
 #[derive(Debug)]
@@ -34,7 +34,9 @@ pub(crate) struct ScanPage {
 impl ScanPage {
     /// `None` once its request has ended.
     fn lane(&self) -> Option<Lane> {
-        self.place.as_ref().map_or(Some(Lane::Short), |place| Some(place.upgrade()?.lane))
+        // P101 (index of names): no reader waits for its pages.
+        let own = if self.query.kind == RecordKind::User { Lane::Long } else { Lane::Short };
+        self.place.as_ref().map_or(Some(own), |place| Some(place.upgrade()?.lane))
     }
 }
 

@@ -260,6 +260,19 @@ impl Invariants {
         }
     }
 
+    /// A node has counted keys from memory. Returns those keys.
+    pub(crate) fn counted(
+        &mut self,
+        query: &RangeQuery,
+        part: &types::RangePart,
+        time: types::Time,
+    ) -> Vec<types::PageItem> {
+        scans_and_watches::counted(&self.committed_logs, query, part, time).unwrap_or_else(|what| {
+            self.violated("scans", what);
+            Vec::new()
+        })
+    }
+
     /// The present instant, for [`Listed`].
     pub(crate) fn instant(&self) -> usize {
         self.lists.instant()

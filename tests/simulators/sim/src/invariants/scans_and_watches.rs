@@ -26,6 +26,41 @@ fn users(entry: &Entry) -> Vec<ChangedKey> {
     users.map(user).collect()
 }
 
+/// Each key with its version, value and lifetime.
+type Keys = BTreeMap<Bytes, (Seq, Bytes, Option<Lifetime>)>;
+
+fn state_at(committed_logs: &CommittedLogs, partition: PartitionId, at: Seq) -> Result<Keys, String> {
+    let mut state = Keys::new();
+    for seq in 1..=at.0 {
+        let entry = committed_logs
+            .get(partition, Seq(seq))
+            .ok_or_else(|| format!("a page shows version {at}, which is not committed"))?;
+        for ChangedKey { seq, key, value, lifetime, .. } in users(entry) {
+            match value {
+                Some(value) => drop(state.insert(key, (seq, value, lifetime))),
+                None => drop(state.remove(&key)),
+            }
+        }
+    }
+    Ok(state)
+}
+
+/// P101 (index of names): a part must have counted the keys at its version, and none whose TTL was over. Returns those keys.
+pub(super) fn counted(
+    committed_logs: &CommittedLogs,
+    query: &RangeQuery,
+    part: &types::RangePart,
+    time: types::Time,
+) -> Result<Vec<PageItem>, String> {
+    let mut state = state_at(committed_logs, part.partition, part.page.at)?;
+    state.retain(|key, _| query.range.contains(key) && part.page.resume.as_ref().is_none_or(|resume| key <= resume));
+    let is_over = |lifetime| matches!(lifetime, Some(Lifetime::Until(end_ms)) if end_ms < time.earliest_ms);
+    if state.len() as u64 != part.count || state.values().any(|(_, _, lifetime)| is_over(*lifetime)) {
+        return Err(format!("a glance at {time:?} is {part:?}, but the state was {state:?}"));
+    }
+    Ok(state.into_iter().map(|(name, (seq, _, lifetime))| PageItem { name, seq, value: None, lifetime }).collect())
+}
+
 /// A page must equal the state at its version, and that version must not be too old. A page for a count may lack the keys whose
 /// TTL was over at `counted_at`.
 pub(super) fn scanned(
@@ -39,18 +74,7 @@ pub(super) fn scanned(
     if page.at < floor {
         return Err(format!("a page shows version {}, but {floor} was acknowledged before the scan began", page.at));
     }
-    let mut state: BTreeMap<Bytes, (Seq, Bytes, Option<Lifetime>)> = BTreeMap::new();
-    for seq in 1..=page.at.0 {
-        let entry = committed_logs
-            .get(partition, Seq(seq))
-            .ok_or_else(|| format!("a page shows version {}, which is not committed", page.at))?;
-        for ChangedKey { seq, key, value, lifetime, .. } in users(entry) {
-            match value {
-                Some(value) => drop(state.insert(key, (seq, value, lifetime))),
-                None => drop(state.remove(&key)),
-            }
-        }
-    }
+    let mut state = state_at(committed_logs, partition, page.at)?;
     if let Some(now) = counted_at {
         let is_over =
             |lifetime| matches!(lifetime, Some(Lifetime::Until(end_ms)) if end_ms <= WALL_CLOCK_MS + now / MS);

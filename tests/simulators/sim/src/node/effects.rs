@@ -21,12 +21,12 @@ use types::{
 /// Far fewer than in production, like the records of a partition.
 const RUN_RECORDS_MAX: usize = 3;
 
-struct PartitionState<'a> {
-    kept: Option<&'a PartitionData>,
-    damaged: bool,
-    partition: PartitionId,
-    timers: &'a BTreeMap<(PartitionId, Bytes), Expiry>,
-    time: Time,
+pub(super) struct PartitionState<'a> {
+    pub(super) kept: Option<&'a PartitionData>,
+    pub(super) damaged: bool,
+    pub(super) partition: PartitionId,
+    pub(super) timers: &'a BTreeMap<(PartitionId, Bytes), Expiry>,
+    pub(super) time: Time,
 }
 
 impl State for PartitionState<'_> {

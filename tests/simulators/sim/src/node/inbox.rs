@@ -62,6 +62,9 @@ impl Node {
                         for (partition, message) in unconfirmed {
                             self.post(ctx, from, partition, message);
                         }
+                        self.revisit_glances(ctx, touched, |held, rounds| {
+                            held.on_counted(from, round, promises, rounds)
+                        });
                         return;
                     }
                     _ => process.rounds.on_receive(from, partition, &message),
@@ -168,10 +171,11 @@ impl Node {
                     if self.replica(partition).and_then(Replica::oldest_request).is_some_and(|oldest| oldest < before) {
                         one(self, ctx, partition, Event::Forget { before });
                     }
-                    if self.replica(partition).is_some_and(|replica| replica.range_snapshots().next().is_some()) {
-                        one(self, ctx, partition, Event::AgeSnapshots);
+                    if self.replica(partition).is_some_and(Replica::keeps_for_readers) {
+                        one(self, ctx, partition, Event::Age);
                     }
                 }
+                self.revisit_glances(ctx, touched, |held, _| held.give_up());
             }
             NodeInput::PeerUp(peer) => {
                 self.forget_rounds(peer);
@@ -203,7 +207,7 @@ impl Node {
                 if self.is_accepted() {
                     touched.insert(partition);
                 }
-                self.begin(ctx, request);
+                self.glance_or_begin(ctx, request, touched);
             }
             NodeInput::Viewleaders(what) => self.receive(ctx, what, touched),
         }

@@ -6,6 +6,7 @@
 
 mod clocks;
 mod effects;
+mod glances;
 mod grants;
 mod inbox;
 mod snapshot_pages;
@@ -74,6 +75,7 @@ struct RunningProcess {
     serving: BTreeMap<PartitionId, Term>,
     /// P17 (confirmed reads): what this node asks others, and what it answers them.
     rounds: NodeRounds,
+    held: Vec<HeldRead>,
     promises: PromiseCount,
     grant_questions: GrantQuestions,
     /// By partition and watcher.
@@ -84,6 +86,14 @@ struct RunningProcess {
     clock_question: u64,
     /// Log records before the first position can be deleted when everything before the second one is synced.
     cut: Option<(u64, u64)>,
+}
+
+/// P100 (glances): a read whose answer waits for the peers' counts.
+#[derive(Debug)]
+struct HeldRead {
+    request: Request,
+    glances: replcore::Glances,
+    read_at: types::Time,
 }
 
 /// The node's name in a trace: its ID, if it has one.
@@ -177,6 +187,7 @@ impl Node {
             handles: start << 32,
             serving: BTreeMap::new(),
             rounds: NodeRounds::default(),
+            held: Vec::new(),
             promises: PromiseCount::at_start(Incarnation(start)),
             grant_questions,
             watchers: BTreeMap::new(),
