@@ -276,11 +276,19 @@ impl<'a> RetriedRequest<'a> {
                 self.retry_at_primary()
             }
             ErrorCode::DeadlineExceeded => self.retry_at_primary(),
+            // P99 (claims): its function knows how much time is left.
+            ErrorCode::Conflict if self.is_ranked() && !self.may_have_happened => {
+                return Err(self.failure(code, message));
+            }
             code if code.is_retryable() => self.retry_at_primary(),
             code => return Err(self.failure(code, message)),
         };
         self.last_failure = Some((code, message));
         Ok(next)
+    }
+
+    fn is_ranked(&self) -> bool {
+        matches!(self.operation, ClientOperation::Transact(.., Some(_), _, _))
     }
 
     /// Follows the node's hint, but never two hints in a row: two nodes may name each other.

@@ -56,8 +56,7 @@ fn a_count_from_memory_follows_the_keys() {
     let (mut alone, mut keys) = (with_room_for(1 << 20), BTreeSet::new());
     for step in 0..4_000_u64 {
         let name = key(step * 7_919 % 1_499);
-        if step % 5 == 0 {
-            keys.remove(&name);
+        if step % 5 == 0 && keys.remove(&name) {
             alone.delete(name);
         } else {
             keys.insert(name.clone());

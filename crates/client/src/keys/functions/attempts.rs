@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{ErrorCode, ListedRange, OnFailure, Stamp, Transaction, TransactionOperation};
+use wire::Backoff;
 
 /// How long the client's other transactions wait for one that has its turn, if the cluster is near.
 const TURN_MAX: Duration = Duration::from_millis(250);
@@ -21,6 +22,8 @@ const TURN_MAX: Duration = Duration::from_millis(250);
 const SAME_STAMP_MAX: Duration = Duration::from_secs(5);
 /// The longest pause after losing against another client.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The pauses after a transaction was refused. The client sleeps for at least half of each.
+const REFUSED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 /// The pause grows by the time of one attempt with each failure, up to this many.
 const PAUSE_ATTEMPTS_MAX: u32 = 4;
 
@@ -98,10 +101,8 @@ impl Attempts {
         let had_turn = self.ticket.has_turn();
         self.ticket.take_turn(read.iter()).await;
 
-        let stamp = (self.began.elapsed() < SAME_STAMP_MAX).then_some(self.first_stamp);
-        let rank = self.claim.rank_for(&transaction, self.began.elapsed());
         let (sent, first_key) = (Instant::now(), transaction.first_key().cloned().unwrap_or_default());
-        let outcome = self.client.execute(transaction, OnFailure::Cancel, ranges, stamp, rank).await?;
+        let outcome = self.send(transaction, ranges).await?;
         if outcome.succeeded {
             self.claim.note_success(&first_key);
             self.ticket.note_success(changed.iter());
@@ -125,6 +126,23 @@ impl Attempts {
         }
         self.ticket.take_turn(read.iter()).await;
         Ok(None)
+    }
+
+    /// Repeats a transaction while other transactions or their claims are in its way, and the function has time left.
+    async fn send(&mut self, transaction: Transaction, ranges: Vec<ListedRange>) -> Result<Transacted, Error> {
+        let stamp =
+            if self.began.elapsed() < SAME_STAMP_MAX { self.first_stamp } else { self.client.new_request_id().1 };
+        let mut backoff = REFUSED_BACKOFF;
+        loop {
+            let rank = self.claim.rank_for(&transaction, self.began.elapsed());
+            let pause = backoff.next_pause();
+            match self.client.execute(transaction.clone(), OnFailure::Cancel, ranges.clone(), Some(stamp), rank).await {
+                Err(Error::NotDone { code: ErrorCode::Conflict, .. }) if self.check_time_left(pause).is_ok() => {
+                    tokio::time::sleep(pause.mul_f64(0.5 + 0.5 * self.client.views().random())).await;
+                }
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Sleeps for a random part of a few attempts' time.
