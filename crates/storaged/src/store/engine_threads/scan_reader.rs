@@ -195,11 +195,13 @@ mod tests {
         let (load, (pages, inbox), (reply_to, mut replies)) =
             (ReadLoad::default(), mpsc::channel(), tokio::sync::mpsc::unbounded_channel());
         let [ended, waiting] = [(); 2].map(|()| load.take_place(Lane::Long));
-        for (number, place) in (1..).zip([Some(&ended), Some(&waiting), None]) {
+        // The replica's own pages have no place. Those of hidden records go first, and those for the index of names don't.
+        let (user, hidden) = (RecordKind::User, RecordKind::Expiry);
+        let all = [(Some(&ended), user), (Some(&waiting), user), (None, user), (None, hidden)];
+        for (number, (place, kind)) in (1..).zip(all) {
             let (handle, place) = (RequestHandle(number), place.map(Arc::downgrade));
-            pages
-                .send((ScanPage { keyspace: KEYSPACE, handle, query: query("", "", 9), place }, reply_to.clone()))
-                .unwrap();
+            let query = RangeQuery { kind, ..query("", "", 9) };
+            pages.send((ScanPage { keyspace: KEYSPACE, handle, query, place }, reply_to.clone())).unwrap();
         }
         drop((ended, pages));
         work(&engine_with(&["a"]), &inbox, &load).unwrap();
@@ -207,7 +209,7 @@ mod tests {
             Completion::ForReplica(_, event) if let Event::Scanned { handle, .. } = *event => Some(handle.0),
             other => panic!("{other:?}"),
         });
-        assert_eq!(Vec::from_iter(handles), [3, 2]);
+        assert_eq!(Vec::from_iter(handles), [4, 2, 3]);
     }
 
     /// Guards against a scan that misses the name equal to the prefix, reads beyond the prefix, or never ends.
