@@ -133,7 +133,8 @@ impl Overlay {
         of_kind.map(|(key, versions)| (&key.name, &versions.newest))
     }
 
-    /// The first records of a query, as of the committed entry `at`, that were written after entry `after`. Deleted records are left
+    /// The first records of a query, as of entry `at`, that were written after entry `after`. Only a draft may be of an entry that is not
+    /// committed. Deleted records are left
     /// out, and so are those that aren't `wanted`. Returns one more than fit on a page, if there are more.
     pub(crate) fn written_between(
         &mut self,
@@ -148,8 +149,8 @@ impl Overlay {
         let (mut found, mut gone) = (Vec::new(), Vec::new());
         for key in in_direction_of(query, &order.names) {
             let Some(versions) = records.get(key).filter(|it| it.newest.value.is_some() || it.newest.seq > at) else {
-                // No later page has to pass this name again.
-                gone.push(key.clone());
+                // No later page has to pass this name again, if its deletion is committed.
+                gone.extend((!query.is_draft).then(|| key.clone()));
                 continue;
             };
             if let Some(Version { seq, value: Some(value) }) = versions.newest_at(at)

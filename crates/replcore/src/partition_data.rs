@@ -17,7 +17,9 @@ use crate::remembered_requests::RememberedRequests;
 use crate::state::{State, StateDamaged};
 use crate::wal_record::{MalformedRecord, ReplicaMeta};
 use bytes::Bytes;
-use types::{Batch, BootId, Entry, EntryId, Generation, ListedRange, Page, Record, RecordKey, RecordKind, Seq};
+use types::{
+    Batch, BootId, Entry, EntryId, Generation, ListedRange, Page, RangeQuery, Record, RecordKey, RecordKind, Seq,
+};
 
 /// See [`handed_out`].
 const COPIED_BYTES_MAX: usize = 512;
@@ -184,15 +186,24 @@ impl PartitionData {
         }
     }
 
+    /// The last entry that a page of the present shows.
+    pub(crate) fn shown_by(&self, query: &RangeQuery) -> Seq {
+        if query.is_draft { self.log.last().seq } else { self.committed }
+    }
+
     /// A page that only tells the position.
     pub(crate) fn empty_page(&self, resume: Option<Bytes>) -> Page {
-        Page { items: Vec::new(), at: self.committed, boot: self.boot, resume }
+        Page { items: Vec::new(), at: self.committed, boot: self.boot, resume, draft_of: None }
     }
 
     /// The first entry up to `through` that changes a key of a range after it was listed. If such an entry may be gone, the
     /// range counts as changed by entry 0.
     pub(crate) fn first_change(&self, ranges: &[ListedRange], through: Seq) -> Option<Seq> {
-        let first_in = |ListedRange { range, at }: &ListedRange| {
+        let first_in = |ListedRange { range, at, draft_of }: &ListedRange| {
+            // P102 (drafts): in another term, other entries may have taken the place of those that it has shown.
+            if draft_of.is_some_and(|term| term != self.log.last().term) {
+                return Some(Seq(0));
+            }
             let entries = self.log.following(*at, through, range).ok().filter(|_| *at <= through);
             let Some(mut entries) = entries else { return Some(Seq(0)) };
             let changes_range = |entry: &&Entry| {

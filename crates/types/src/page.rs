@@ -1,7 +1,7 @@
 //! Pages of records, in the order of their names. A [`RangeQuery`](crate::RangeQuery) selects them.
 
 use crate::expiry::Lifetime;
-use crate::ids::{BootId, Seq};
+use crate::ids::{BootId, Seq, Term};
 use bytes::Bytes;
 
 /// Records of one partition in the order of their names, all read at the same instant.
@@ -15,6 +15,8 @@ pub struct Page {
     pub boot: BootId,
     /// Where the next page starts (after this name), or `None` if this is the last page.
     pub resume: Option<Bytes>,
+    /// P102 (drafts): the page shows the end of the log in this term, which may never be committed.
+    pub draft_of: Option<Term>,
 }
 
 /// A record on a page.

@@ -1,6 +1,6 @@
 //! Ranges of keys, and reads of a range in several partitions at once.
 
-use crate::ids::{PartitionId, RangeSnapshotId, Seq};
+use crate::ids::{PartitionId, RangeSnapshotId, Seq, Term};
 use crate::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
 use crate::namespaces;
 use crate::page::Page;
@@ -105,12 +105,14 @@ pub struct ListedRange {
     pub range: KeyRange,
     /// The last entry that the reader has seen.
     pub at: Seq,
+    /// As [`Page::draft_of`]. In any other term, the range counts as changed.
+    pub draft_of: Option<Term>,
 }
 
 impl ListedRange {
-    /// See the fields.
+    /// A range that was read as of a committed entry.
     pub fn new(range: KeyRange, at: Seq) -> ListedRange {
-        ListedRange { range, at }
+        ListedRange { range, at, draft_of: None }
     }
 }
 
@@ -155,6 +157,8 @@ pub struct RangeQuery {
     pub snapshot: Option<RangeSnapshotId>,
     /// P97 (pauses): only for [`RangePurpose::Open`]. Writes in the range wait until the snapshot's check, for at most so many ticks.
     pub pause_ticks: u32,
+    /// P102 (drafts): the page of a list shows the end of the log, for a transaction that will check it.
+    pub is_draft: bool,
 }
 
 impl RangeQuery {
@@ -171,6 +175,7 @@ impl RangeQuery {
             with_lifetimes: false,
             snapshot: None,
             pause_ticks: 0,
+            is_draft: false,
         }
     }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use types::access::Action;
 use types::limits::{KEY_BYTES_MAX, PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX, RANGE_PARTITIONS_MAX, VALUE_BYTES_MAX};
 use types::{
-    KeyRange, ListedRange, Page, PageItem, PartitionId, RangePart, RangePurpose, RangeQuery, RangeSnapshotId, Seq,
+    KeyRange, ListedRange, Page, PageItem, PartitionId, RangePart, RangePurpose, RangeQuery, RangeSnapshotId, Seq, Term,
 };
 
 /// P74 (one request for each node): one query for several partitions. The first one decides where the request goes.
@@ -46,6 +46,9 @@ impl RangeRead {
         if matches!(self.query.purpose, RangePurpose::Open | RangePurpose::Keep) && self.query.snapshot.is_none() {
             return Err(malformed("the request is about a snapshot, but names none"));
         }
+        if self.query.is_draft && (self.query.purpose != RangePurpose::List || self.query.snapshot.is_some()) {
+            return Err(malformed("only a list outside of a snapshot can be a draft"));
+        }
         check_range(&self.query.range)
     }
 }
@@ -78,9 +81,17 @@ fn range_from_wire(range: Option<v1::KeyRange>) -> Result<KeyRange, Malformed> {
     Ok(KeyRange { prefix, start, end, hides_namespaces: hide_namespaces })
 }
 
+fn draft_from_wire(term: u64) -> Option<Term> {
+    (term != 0).then_some(Term(term))
+}
+
 impl From<ListedRange> for v1::ListedRange {
     fn from(listed: ListedRange) -> Self {
-        v1::ListedRange { range: Some(listed.range.into()), at: listed.at.0 }
+        v1::ListedRange {
+            range: Some(listed.range.into()),
+            at: listed.at.0,
+            draft_term: listed.draft_of.unwrap_or_default().0,
+        }
     }
 }
 
@@ -88,7 +99,11 @@ impl TryFrom<v1::ListedRange> for ListedRange {
     type Error = Malformed;
 
     fn try_from(listed: v1::ListedRange) -> Result<Self, Malformed> {
-        Ok(ListedRange::new(range_from_wire(listed.range)?, Seq(listed.at)))
+        Ok(ListedRange {
+            range: range_from_wire(listed.range)?,
+            at: Seq(listed.at),
+            draft_of: draft_from_wire(listed.draft_term),
+        })
     }
 }
 
@@ -116,6 +131,7 @@ impl From<RangeRead> for v1::ReadRange {
             with_lifetimes: query.with_lifetimes,
             snapshot: query.snapshot.unwrap_or_default().0,
             pause_ticks: query.pause_ticks,
+            draft: query.is_draft,
         }
     }
 }
@@ -131,7 +147,7 @@ impl TryFrom<v1::ReadRange> for RangeRead {
         (query.descending, query.with_lifetimes) = (read.descending, read.with_lifetimes);
         query.names_only |= read.keys_only;
         query.snapshot = (read.snapshot != 0).then_some(RangeSnapshotId(read.snapshot));
-        query.pause_ticks = read.pause_ticks;
+        (query.pause_ticks, query.is_draft) = (read.pause_ticks, read.draft);
         let partitions = read.partitions.into_iter().map(|it| (PartitionId(it.partition), Seq(it.at))).collect();
         Ok(RangeRead { query, partitions })
     }
@@ -181,6 +197,7 @@ impl From<Page> for v1::Page {
             items,
             at: page.at.0,
             boot: page.boot.0,
+            draft_term: page.draft_of.unwrap_or_default().0,
             more: page.resume.is_some(),
             resume: page.resume.unwrap_or_default(),
         }
@@ -199,6 +216,7 @@ impl From<v1::Page> for Page {
             items: items.collect(),
             at: Seq(page.at),
             boot: types::BootId(page.boot),
+            draft_of: draft_from_wire(page.draft_term),
             resume: page.more.then_some(page.resume),
         }
     }

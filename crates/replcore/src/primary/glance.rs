@@ -20,7 +20,7 @@ impl Primary {
         (query, bounds): (&RangeQuery, &(Bytes, Option<Bytes>)),
         at: Seq,
     ) -> Option<RangePart> {
-        if !self.is_serving || query.snapshot.is_some() || query.kind != RecordKind::User {
+        if !self.is_serving || query.snapshot.is_some() || query.is_draft || query.kind != RecordKind::User {
             return None;
         }
         let empty = |resume| RangePart::new(local.partition, local.data.empty_page(resume));

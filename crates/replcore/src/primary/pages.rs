@@ -38,7 +38,7 @@ impl Stored {
     /// Drops the records that are hidden, or that a committed entry has replaced or deleted since. If the first record is among them,
     /// returns the last name of that gap.
     pub(super) fn drop_outdated(&mut self, data: &PartitionData, query: &RangeQuery) -> Option<Bytes> {
-        let (applied, at) = (self.applied, data.committed);
+        let (applied, at) = (self.applied, data.shown_by(query));
         let is_outdated = |name: &Bytes| {
             let key = RecordKey { kind: query.kind, name: name.clone() };
             data.overlay.newest_at(&key, at).is_some_and(|version| version.seq > applied)
@@ -49,7 +49,7 @@ impl Stored {
         gap
     }
 
-    /// The page as of the snapshot or else the last committed entry, and whether it has reached a limit. No record may be outdated.
+    /// The page as of the snapshot or else the present, and whether it has reached a limit. No record may be outdated.
     pub(super) fn page(
         &self,
         data: &mut PartitionData,
@@ -59,7 +59,8 @@ impl Stored {
         let range = self.end.as_ref().map_or_else(|| query.range.clone(), |end| query.range_through(end));
         let covered = RangeQuery { range, ..*query };
         let is_unchanged = |name: &Bytes| snapshot.is_none_or(|snapshot| snapshot.old_value(name).is_none());
-        let recent = data.overlay.written_between(&covered, self.applied, data.committed, is_unchanged);
+        let shown = data.shown_by(query);
+        let recent = data.overlay.written_between(&covered, self.applied, shown, is_unchanged);
         let present = recent.iter().chain(self.records.iter().filter(|(name, _)| is_unchanged(name)));
         let old = snapshot.into_iter().flat_map(|snapshot| snapshot.first_old_records(&covered));
         let all = present.map(|(name, record)| (name, record)).chain(old);
@@ -80,7 +81,8 @@ impl Stored {
         let is_cut = items.len() < all.len();
         let resume = if is_cut { items.last().map(|item| item.name.clone()) } else { self.end.clone() };
         let is_full = is_cut || items.len() == query.records_max;
-        let at = snapshot.map_or(data.committed, |snapshot| snapshot.at);
-        (Page { items, at, boot: data.boot, resume }, is_full)
+        let at = snapshot.map_or(shown, |snapshot| snapshot.at);
+        let draft_of = query.is_draft.then(|| data.log.last().term);
+        (Page { items, at, boot: data.boot, resume, draft_of }, is_full)
     }
 }

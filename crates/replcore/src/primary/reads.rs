@@ -241,6 +241,11 @@ impl Primary {
         if scan.query.snapshot.is_some() {
             return self.answer_page_of_snapshot(local, state, handle, scan, page);
         }
+        // P102 (drafts): its transaction will find the keys that have expired.
+        if scan.query.is_draft {
+            local.outbox.reply(handle, Answer::Page(page));
+            return Ok(());
+        }
         if scan.query.kind == RecordKind::User && (scan.query.purpose == RangePurpose::Count || page.items.is_empty()) {
             self.wish_for_names(local);
         }

@@ -142,7 +142,7 @@ impl Scans {
             stored.records.splice(..0, earlier.records);
             step = last_step;
         }
-        if let Some(last) = stored.drop_outdated(&local.data, query) {
+        if let Some(last) = stored.drop_outdated(&local.data, query).filter(|_| !query.is_draft) {
             self.gaps.note(applied, query, &last);
         }
         let (mut page, is_full) = stored.page(&mut local.data, query, snapshot);

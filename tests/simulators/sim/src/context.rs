@@ -52,6 +52,8 @@ pub struct Counts {
     pub lost_snapshots: u64,
     /// Transactions that depended on a range, and succeeded.
     pub range_transactions: u64,
+    /// Those of them whose list was a draft.
+    pub drafts: u64,
     /// Changes sent to watches.
     pub fed: u64,
     /// How often a watch had to start over because the log was trimmed.
@@ -93,6 +95,7 @@ impl Counts {
             paused_lists: self.paused_lists + other.paused_lists,
             lost_snapshots: self.lost_snapshots + other.lost_snapshots,
             range_transactions: self.range_transactions + other.range_transactions,
+            drafts: self.drafts + other.drafts,
             fed: self.fed + other.fed,
             compacted: self.compacted + other.compacted,
             expired: self.expired + other.expired,

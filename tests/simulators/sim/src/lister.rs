@@ -49,6 +49,7 @@ struct Listing {
     /// Those of the first pages.
     positions: BTreeMap<PartitionId, Seq>,
     pages: usize,
+    draft_of: Option<types::Term>,
     /// The partition of the prefix's hash tag.
     home: Option<PartitionId>,
     /// For how long its snapshot may pause the writers.
@@ -117,6 +118,7 @@ impl Lister {
             (Some(Operation::Write(_, _, Some((listed, began)))), Answer::Transacted { outcome, .. }) => {
                 if outcome.succeeded {
                     ctx.counts.range_transactions += 1;
+                    ctx.counts.drafts += u64::from(listed.query.is_draft);
                     ctx.invariants.range_held(&listed, began);
                 }
                 None
@@ -143,6 +145,10 @@ impl Listing {
         query.records_max = limit.min([1, 2, 100, 100][ctx.random.index(4)]);
         query.bytes_max = if ctx.random.chance(150) { 30 } else { AMPLE_BYTES };
         (query.descending, query.names_only) = (ctx.random.chance(500), ctx.random.chance(100));
+        // P102 (drafts): a single page.
+        if ctx.plan.has_claims && choice < 2 && ctx.random.chance(600) {
+            (query.is_draft, query.records_max, query.bytes_max) = (true, limit, AMPLE_BYTES);
+        }
         let mut requests = Vec::new();
         for partition in ctx.plan.partition_count().partitions_of_prefix(prefix.as_bytes()) {
             requests.insert(ctx.random.index(requests.len() + 1), (partition, query.clone()));
@@ -156,11 +162,12 @@ impl Listing {
             opened: None,
             expired: BTreeSet::new(),
         };
-        Listing { listed, requests, positions: BTreeMap::new(), pages: 0, home, pause_ticks: 0 }
+        Listing { listed, requests, positions: BTreeMap::new(), pages: 0, draft_of: None, home, pause_ticks: 0 }
     }
 
     /// P96 (snapshots of ranges): all partitions open the snapshot, then all check it, and then the pages follow.
     fn in_snapshot(mut self, ctx: &mut Context, id: RequestId) -> Listing {
+        self.listed.query.is_draft = false;
         self.listed.query.snapshot = Some(RangeSnapshotId(id.client << 32 | id.counter));
         self.pause_ticks = [0, 2, 30][ctx.random.index(3)];
         let needs_check = self.requests.len() > 1 || self.pause_ticks > 0;
@@ -192,7 +199,7 @@ impl Listing {
         if must_be_full && page.items.len() < query.records_max {
             ctx.invariants.violated("lists", format!("{partition}: {page:?} ends before the limits of {query:?}"));
         }
-        self.pages += 1;
+        (self.pages, self.draft_of) = (self.pages + 1, page.draft_of);
         self.positions.entry(partition).or_insert(page.at);
         let Listed { items, limit, .. } = &mut self.listed;
         items.extend(page.items.into_iter().map(|item| (item.name, item.value)));
@@ -221,8 +228,13 @@ impl Listing {
         items.get(limit - 1).map_or_else(|| query.range.clone(), |(last, _)| query.range_through(last))
     }
 
-    /// Has the list judged. Most lists of a hash tag are followed by a transaction.
+    /// Has the list judged. Most lists of a hash tag are followed by a transaction. A draft is judged only if that succeeds.
     fn finish(mut self, ctx: &mut Context) -> Option<Operation> {
+        if let Some(home) = self.home.filter(|_| self.listed.query.is_draft) {
+            let range =
+                ListedRange { range: self.deciding_range(), at: self.positions[&home], draft_of: self.draft_of };
+            return (self.pages == 1).then(|| Operation::Listed(range, Box::new(self.listed)));
+        }
         ctx.counts.lists += 1;
         ctx.counts.checked_lists += u64::from(self.pages > 1 && self.listed.opened.is_none());
         ctx.counts.snapshot_lists += u64::from(self.listed.opened.is_some());

@@ -5,6 +5,7 @@
 
 mod attempts;
 mod claim;
+mod draft;
 mod run;
 mod scope;
 mod tx;

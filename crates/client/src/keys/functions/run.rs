@@ -150,7 +150,7 @@ impl Run {
             1 => self.fence.is_none(),
             _ => false,
         };
-        self.writes.is_empty() && are_reads_valid
+        self.writes.is_empty() && are_reads_valid && self.ranges.iter().all(|listed| listed.draft_of.is_none())
     }
 
     pub(super) fn drop_writes(&mut self) {

@@ -1,5 +1,6 @@
 //! [`Tx`]: the calls of a transaction's function. Reads go to the cluster at once, and writes wait in the [`Run`].
 
+use super::draft::Stored;
 use super::run::{Read, Run, Write};
 use crate::error::Error;
 use crate::keys::client::Client;
@@ -13,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use types::limits::TRANSACTION_RANGES_MAX;
-use types::{Fence, LeaseId, Lifetime, ListedRange, Seq};
+use types::{Fence, LeaseId, Lifetime, ListedRange, RangeQuery, Seq};
 
 /// What the function of [`Client::run_transaction`] gets. Its reads see its own writes, which are made when the function returns.
 /// Clones belong to the same run.
@@ -21,14 +22,15 @@ use types::{Fence, LeaseId, Lifetime, ListedRange, Seq};
 pub struct Tx {
     client: Client,
     ticket: Arc<Ticket>,
+    lists_drafts: bool,
     /// `None` once the function has returned.
     run: Arc<Mutex<Option<Run>>>,
 }
 
 impl Tx {
-    pub(super) fn new(mut client: Client, ticket: Arc<Ticket>) -> Tx {
+    pub(super) fn new(mut client: Client, ticket: Arc<Ticket>, lists_drafts: bool) -> Tx {
         client.belongs_to_tx = true;
-        Tx { client, ticket, run: Arc::new(Mutex::new(Some(Run::default()))) }
+        Tx { client, ticket, lists_drafts, run: Arc::new(Mutex::new(Some(Run::default()))) }
     }
 
     /// Ends the run. Any later use of a clone fails, because its writes would be lost.
@@ -108,7 +110,7 @@ impl Tx {
         // Each of the run's deletes may remove a stored key from the list, so that the next one moves up.
         let deletes = own_writes.values().filter(|write| matches!(write, Write::Delete)).count();
         self.wait_to_read(std::slice::from_ref(&query.range.prefix)).await;
-        let stored = self.client.list(options.limit(limit.saturating_add(deletes))).await?;
+        let stored = self.stored(options, &query, limit.saturating_add(deletes)).await?;
 
         let mut listed = merge(&stored.items, &own_writes);
         if query.descending {
@@ -118,14 +120,25 @@ impl Tx {
         let items: Vec<ScanItem> = listed.iter().map(|key| key.to_item(keys_only)).collect::<Result<_, _>>()?;
 
         let range = deciding_range(&query, items.last().map(|item| &item.key), items.len() == limit);
-        let partition = self.client.view().partition_of(&range.prefix);
-        let listed_range = ListedRange::new(range, stored.cursor.positions[&partition]);
+        let listed_range = ListedRange { range, at: stored.at, draft_of: stored.draft_of };
         self.with_run(|run| {
             // Another task may have listed another tag meanwhile.
             self.check_tag(run, &listed_range.range.prefix)?;
-            note_list(run, listed_range, stored.items, keys_only);
+            note_list(run, listed_range, stored.items, keys_only && stored.draft_of.is_none());
             Ok(items)
         })?
+    }
+
+    /// The first keys of a list, as the cluster has them.
+    async fn stored(&self, options: ListOptions, query: &RangeQuery, limit: usize) -> Result<Stored, Error> {
+        if self.lists_drafts
+            && let Some(draft) = self.client.draft(query, limit).await?
+        {
+            return Ok(draft);
+        }
+        let listing = self.client.list(options.limit(limit)).await?;
+        let partition = self.client.view().partition_of(&query.range.prefix);
+        Ok(Stored { items: listing.items, at: listing.cursor.positions[&partition], draft_of: None })
     }
 
     /// Checks that the run may list this prefix. Only tags decide, and never keys that happen to share a partition.

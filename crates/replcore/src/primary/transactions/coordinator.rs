@@ -119,11 +119,11 @@ impl Primary {
                 }
                 // P76 (ranges in transactions): a staged write is not among the keys that the log changes.
                 if let Some(key) = proposal.ranges.iter().find_map(|it| self.transactions.locks.written_in(&it.range)) {
-                    self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal));
+                    self.wait_at_home(local, key, handle, proposal);
                     return Ok(());
                 }
                 let own = evaluation::evaluate(&local.data, state, part)?;
-                let own = own.map(|own| own.with_ranges(&local.data, &proposal.ranges));
+                let own = own.map(|own| own.with_ranges(&local.data, part, &proposal.ranges));
                 match own.map(|own| EvaluatedPart { seen: own.seen.max(fence_seen), ..own }) {
                     None => local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid)),
                     Some(own) if own.result.holds && self.transactions.claims.are_in_the_way_of(part) => {
@@ -136,13 +136,25 @@ impl Primary {
                 }
             }
             Admission::Refused(code) => local.outbox.reply(handle, Answer::Error(code)),
-            // The attempt holds no locks yet, so it may wait for any other.
-            Admission::Locked(Conflict { key, .. }) => {
-                self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal));
-            }
+            Admission::Locked(Conflict { key, .. }) => self.wait_at_home(local, key, handle, proposal),
             Admission::Fenced { newest, seen } => self.answer_as_read(handle, Answer::Fenced { newest }, seen),
         }
         Ok(())
+    }
+
+    /// The attempt holds no locks yet, so it may wait for any other. P99 (claims): but not for an older function, after which it would
+    /// fail anyway. Its client may have repeated it by then, and that failure would need an entry (P71, settled retries).
+    fn wait_at_home(
+        &mut self,
+        local: &mut LocalReplica,
+        key: Bytes,
+        handle: RequestHandle,
+        proposal: TransactionProposal,
+    ) {
+        match self.transactions.claims.are_in_the_way_of(&proposal.parts[0].1) {
+            true => local.outbox.reply(handle, Answer::Error(ErrorCode::Conflict)),
+            false => self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal)),
+        }
     }
 
     /// The outcome depends only on this partition: the transaction is an ordinary batch.

@@ -34,10 +34,21 @@ pub(super) struct EvaluatedPart {
 
 impl EvaluatedPart {
     /// P76 (ranges in transactions): adds the condition that these ranges are unchanged.
-    pub(super) fn with_ranges(mut self, data: &PartitionData, ranges: &[ListedRange]) -> EvaluatedPart {
-        if let Some(change) = data.first_change(ranges, data.log.last().seq) {
-            (self.result.holds, self.seen) = (false, self.seen.max(change));
-        }
+    pub(super) fn with_ranges(
+        mut self,
+        data: &PartitionData,
+        part: &TransactionPart,
+        ranges: &[ListedRange],
+    ) -> EvaluatedPart {
+        let change = data.first_change(ranges, data.log.last().seq);
+        self.result.holds &= change.is_none();
+        self.seen = match change {
+            // P102 (drafts): the function only runs again, and its next list shows that change.
+            Some(_) if part.rank.is_some() && part.otherwise.is_empty() => Seq(0),
+            Some(change) => self.seen.max(change),
+            // What a draft has shown must be committed before the answer.
+            None => ranges.iter().map(|listed| listed.at).fold(self.seen, Seq::max),
+        };
         self
     }
 

@@ -13,7 +13,7 @@ pub(super) const TARGET: Target = Target { name: "server_answers", seeds, check 
 fn seeds() -> Vec<Vec<u8>> {
     let found = v1::Found { value: "value".into(), version: 7 };
     let item = v1::Item { key: "key".into(), value: "value".into(), version: 7, ..Default::default() };
-    let page = v1::Page { items: vec![item], at: 9, boot: 7, more: true, resume: "key".into() };
+    let page = v1::Page { items: vec![item], at: 9, boot: 7, draft_term: 3, more: true, resume: "key".into() };
     let step = v1::StepResult { result: Some(v1::step_result::Result::Found(found.clone())) };
     let transacted = v1::Transacted { succeeded: true, results: vec![step], durable_on: 2, term: 3, logged: true };
     let answers = [Answer::Found(found), Answer::Page(page), Answer::Transacted(transacted)];

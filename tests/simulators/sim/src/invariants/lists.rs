@@ -1,6 +1,7 @@
 //! P75 (lists): a list equals the store at one instant between its call and its answer.
 //! P96 (snapshots of ranges): all pages of a snapshot equal the store at one instant of its opening.
 //! P76 (ranges in transactions): a transaction takes effect only if its list has stayed the same until then.
+//! P102 (drafts): or only if its draft has come true by then.
 //!
 //! The judge keeps every state that the listed keys have had, across all partitions. A transaction changes all its keys at once,
 //! when its home commits it, and as its client has asked. So the judge needs no locks and no positions.
@@ -86,7 +87,10 @@ impl Lists {
                 if !outcome.ok_or_else(|| format!("{entry:?} has no outcome"))?.succeeded {
                     return Ok(());
                 }
-                if let Some(listed) = listed {
+                if let Some(mut listed) = listed {
+                    if listed.query.is_draft {
+                        listed.instant = self.instant();
+                    }
                     self.held(&listed, self.instant()).map_err(|what| format!("{entry:?}: {what}"))?;
                 }
                 writes

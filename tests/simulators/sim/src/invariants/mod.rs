@@ -302,7 +302,11 @@ impl Invariants {
 
     /// A transaction that began at this instant has succeeded. If it changed nothing, no entry shows that.
     pub(crate) fn range_held(&mut self, listed: &Listed, began: usize) {
-        if let Err(what) = self.lists.held(listed, began) {
+        let verdict = match listed.query.is_draft {
+            true => self.lists.listed(&mut Listed { instant: began, ..listed.clone() }),
+            false => self.lists.held(listed, began),
+        };
+        if let Err(what) = verdict {
             self.violated("no phantoms", what);
         }
     }

@@ -111,7 +111,7 @@ impl Node {
                 (Some(RequestBody::Get(key) | RequestBody::VouchedGet(key, _)), Answer::Found(record)) => {
                     shown.push((key.clone(), record.seq, now));
                 }
-                (Some(RequestBody::Range(query, _)), Answer::Page(page)) => {
+                (Some(RequestBody::Range(query, _)), Answer::Page(page)) if !query.is_draft => {
                     let opened = query.snapshot.and_then(|id| process.opened_at_ms.get(&(partition, id)));
                     let began = opened.or_else(|| process.listed_at_ms.get(handle));
                     let time = began.map_or(now, |ms| types::Time::exactly(now.earliest_ms.min(*ms)));
