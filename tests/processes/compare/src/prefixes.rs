@@ -9,11 +9,15 @@ use std::ffi::OsString;
 use std::path::Path;
 
 const IDLE_WATCHES: &str = "idle-watches";
+const REPORT: &str = "report";
+/// A report needs some seconds.
+const REPORT_TIME_FACTOR: u64 = 4;
 /// Each load's name on the command line, and its heading in the report.
-pub(crate) const LOADS: [(&str, &str); 13] = [
+pub(crate) const LOADS: [(&str, &str); 15] = [
     ("tag-list", "with a tag: list 10"),
     ("tag-read", "with a tag: read 10 together"),
     ("tag-count", "with a tag: count 10,000"),
+    ("count", "without a tag: count 10,000"),
     ("scan", "without a tag: scan 10"),
     ("list", "without a tag: list 10"),
     ("scan-first", "without a tag: scan the first 50 of 10,000"),
@@ -24,6 +28,7 @@ pub(crate) const LOADS: [(&str, &str); 13] = [
     ("tag-watch", "with a tag: open a watch"),
     ("watch", "without a tag: open a watch"),
     (IDLE_WATCHES, "10,000 idle watches"),
+    (REPORT, "a scan of 1,000,000 accounts"),
 ];
 
 pub(crate) struct Prefixes<'a> {
@@ -38,8 +43,8 @@ pub(crate) struct Prefixes<'a> {
 impl Prefixes<'_> {
     pub(crate) fn measure(&self, store: &Store, directory: &Path) -> Result<Vec<Sample>> {
         let is_chosen = |(name, _): &(&str, &str)| self.loads.is_empty() || self.loads.iter().any(|it| it == name);
-        let (idle, busy): (Vec<_>, Vec<_>) =
-            LOADS.into_iter().filter(is_chosen).partition(|(name, _)| *name == IDLE_WATCHES);
+        let chosen = || LOADS.into_iter().filter(is_chosen);
+        let busy: Vec<_> = chosen().filter(|(name, _)| ![IDLE_WATCHES, REPORT].contains(name)).collect();
         let mut samples = Vec::new();
         let mut add = |heading: &str, figure, value: &Value| {
             let value = value.as_f64().with_context(|| format!("{heading}: the benchmark reports no {figure:?}"))?;
@@ -58,7 +63,7 @@ impl Prefixes<'_> {
             }
         }
         // On a new cluster, because the watches could reuse memory that other loads have freed.
-        for (name, heading) in idle {
+        for (name, heading) in chosen().filter(|(name, _)| *name == IDLE_WATCHES) {
             let results = self.run(store, &store.start(directory)?, name)?;
             add("no watches and no requests", Figure::Cores, &results["cores_without"])?;
             add("opening 10,000 watches", Figure::Ms, &results["opening_ms"])?;
@@ -67,6 +72,20 @@ impl Prefixes<'_> {
             let heading = &format!("puts beside them, {} clients", self.clients);
             add(heading, Figure::PerSecond, &results["puts_per_second"])?;
             add(heading, Figure::ShareOfRate, &results["puts_share"])?;
+        }
+        for (name, heading) in chosen().filter(|(name, _)| *name == REPORT) {
+            let cluster = store.start(directory)?;
+            if cluster.dhtctl.is_none() {
+                continue;
+            }
+            let results =
+                Prefixes { seconds: REPORT_TIME_FACTOR * self.seconds, ..*self }.run(store, &cluster, name)?;
+            add(heading, Figure::Ms, &results["report_ms"])?;
+            let heading = &format!("transfers beside it, {} clients", self.clients);
+            add(heading, Figure::PerSecond, &results["beside"]["per_second"])?;
+            add(heading, Figure::ShareOfRate, &results["share"])?;
+            add("the longest transfer beside it", Figure::Ms, &results["beside"]["latency_ms"]["max"])?;
+            add("the longest transfer alone", Figure::Ms, &results["alone"]["latency_ms"]["max"])?;
         }
         Ok(samples)
     }

@@ -11,6 +11,8 @@ pub(super) const GROUP_KEYS: usize = 10;
 pub(super) const ALL_GROUPS: &str = "groups/";
 pub(super) const TAGGED_BANK: Bank = Bank { prefix: "{bank}/", accounts: 10_000 };
 pub(super) const SMALL_BANK: Bank = Bank { prefix: "bank/", accounts: 10 };
+/// No load reads these.
+const BYSTANDERS: Bank = Bank { prefix: "others/", accounts: 100_000 };
 /// etcd allows 128 operations in a transaction.
 const BATCH_KEYS: usize = 100;
 const BATCHES_AT_ONCE: usize = 4;
@@ -48,7 +50,7 @@ impl Bank {
         format!("{}{:05}", self.prefix, number % self.accounts).into()
     }
 
-    fn all(&self) -> Vec<Bytes> {
+    pub(super) fn all(&self) -> Vec<Bytes> {
         (0..self.accounts).map(|number| self.account(number)).collect()
     }
 
@@ -78,7 +80,7 @@ pub(super) async fn fill(store: &impl Keyspace, value: &Bytes) -> Result<()> {
     for groups in [Groups::Tagged, Groups::Untagged] {
         write(store, &groups.keys(0, GROUPS * GROUP_KEYS), value).await?;
     }
-    for bank in [TAGGED_BANK, SMALL_BANK] {
+    for bank in [TAGGED_BANK, SMALL_BANK, BYSTANDERS] {
         write(store, &bank.all(), &"0".into()).await?;
     }
     Ok(())

@@ -2,7 +2,7 @@
 //!
 //! - [`keyspace`]: what a store must do, with [`library`] for Ringleader, and [`etcd_api`] and [`etcd_watches`] for etcd
 //! - [`keys`]: the data
-//! - [`clients`] and [`idle_watches`]: what is measured
+//! - [`clients`], [`idle_watches`] and [`report`]: what is measured
 
 mod clients;
 mod etcd_api;
@@ -11,6 +11,7 @@ mod idle_watches;
 mod keys;
 mod keyspace;
 mod library;
+mod report;
 
 use crate::etcd::{CLIENTS_PER_CONNECTION, channels};
 use anyhow::{Result, ensure};
@@ -34,6 +35,7 @@ pub(crate) enum PrefixLoad {
     TagTransfers,
     TagWatch,
     TagCount,
+    Count,
     Scan,
     List,
     ScanFirst,
@@ -42,6 +44,7 @@ pub(crate) enum PrefixLoad {
     Read,
     Transfers,
     IdleWatches,
+    Report,
 }
 
 pub(crate) struct Plan {
@@ -62,12 +65,20 @@ impl Plan {
     /// As many clients share a `Client` as share a connection to etcd.
     pub(crate) async fn run_on_library(&self, leaders: &[String]) -> Result<Value> {
         let shared = (0..self.clients.div_ceil(CLIENTS_PER_CONNECTION)).map(|_| library::connect(leaders));
-        Box::pin(self.run(&try_join_all(shared).await?)).await
+        let shared = try_join_all(shared).await?;
+        match self.load {
+            PrefixLoad::Report => Box::pin(report::measure(&self.clients_of(&shared), leaders)).await,
+            _ => Box::pin(self.run(&shared)).await,
+        }
+    }
+
+    fn clients_of<K: Clone>(&self, shared: &[K]) -> Clients<'_, K> {
+        let stores = shared.iter().cycle().take(self.clients).cloned().collect();
+        Clients { stores, duration: self.duration, pids: &self.pids }
     }
 
     async fn run<K: Keyspace>(&self, shared: &[K]) -> Result<Value> {
-        let stores = shared.iter().cycle().take(self.clients).cloned().collect();
-        let clients = Clients { stores, duration: self.duration, pids: &self.pids };
+        let clients = self.clients_of(shared);
         let results = match self.load {
             PrefixLoad::Fill => keys::fill(&shared[0], &self.value).await.map(|()| json!({ "errors": {} }))?,
             PrefixLoad::IdleWatches => Box::pin(idle_watches::measure(&clients, &self.value)).await?,
@@ -89,6 +100,7 @@ async fn operate(load: PrefixLoad, store: &impl Keyspace, random: usize) -> Resu
         PrefixLoad::TagList => (store.list(Tagged.prefix(group).into(), None).await?, GROUP_KEYS),
         PrefixLoad::TagRead => (store.read_together(&Tagged.keys(group, GROUP_KEYS)).await?.len(), GROUP_KEYS),
         PrefixLoad::TagCount => (store.count(TAGGED_BANK.prefix.into()).await?, TAGGED_BANK.accounts),
+        PrefixLoad::Count => (store.count(ALL_GROUPS.into()).await?, GROUPS * GROUP_KEYS),
         PrefixLoad::Scan => (store.scan(Untagged.prefix(group).into(), None).await?, GROUP_KEYS),
         PrefixLoad::List => (store.list(Untagged.prefix(group).into(), None).await?, GROUP_KEYS),
         PrefixLoad::ScanFirst => (store.scan(ALL_GROUPS.into(), Some(50)).await?, 50),
@@ -98,7 +110,9 @@ async fn operate(load: PrefixLoad, store: &impl Keyspace, random: usize) -> Resu
         PrefixLoad::Transfers => return store.transfer(&SMALL_BANK.pair(random)).await,
         PrefixLoad::TagWatch => return store.watch(Tagged.prefix(group).into()).await.map(drop),
         PrefixLoad::Watch => return store.watch(Untagged.prefix(group).into()).await.map(drop),
-        PrefixLoad::Fill | PrefixLoad::IdleWatches => anyhow::bail!("{load:?} repeats no operation"),
+        PrefixLoad::Fill | PrefixLoad::IdleWatches | PrefixLoad::Report => {
+            anyhow::bail!("{load:?} repeats no operation")
+        }
     };
     ensure!(found == expected, "found {found} keys instead of {expected}");
     Ok(())
