@@ -139,6 +139,7 @@ impl Attempts {
             let pause = backoff.next_pause();
             match self.client.execute(transaction.clone(), OnFailure::Cancel, ranges.clone(), Some(stamp), rank).await {
                 Err(Error::NotDone { code: ErrorCode::Conflict, .. }) if self.check_time_left(pause).is_ok() => {
+                    self.claim.note_loss();
                     tokio::time::sleep(pause.mul_f64(0.5 + 0.5 * self.client.views().random())).await;
                 }
                 outcome => return outcome,

@@ -29,7 +29,7 @@ impl Claim {
         Claim { client: client.clone(), rank, has_lost: false, places: BTreeMap::new() }
     }
 
-    /// A run has lost against another client.
+    /// A run has lost against another client, or was refused.
     pub(super) fn note_loss(&mut self) {
         self.has_lost = true;
     }

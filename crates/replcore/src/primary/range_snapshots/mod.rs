@@ -117,7 +117,10 @@ impl Primary {
             self.range_snapshots.pauses.begin(*id, holder, *pause_ticks);
         }
         if self.is_free_of_transactions(local, state, range)? {
-            let at = local.data.log.last().seq;
+            // Writers wait while the position is not committed, so entries that don't concern the range are left out.
+            let (committed, last) = (local.data.committed, local.data.log.last().seq);
+            let appended = local.data.first_change(&[types::ListedRange::new(range.clone(), committed)], last);
+            let at = if appended.is_some() { last } else { committed };
             self.range_snapshots.open.begin(*id, range, at, state.time());
             self.answer_opening(local, *handle, at);
         } else if *pause_ticks > 0 {

@@ -142,8 +142,9 @@ impl Primary {
         Ok(())
     }
 
-    /// The attempt holds no locks yet, so it may wait for any other. P99 (claims): but not for an older function, after which it would
-    /// fail anyway. Its client may have repeated it by then, and that failure would need an entry (P71, settled retries).
+    /// The attempt holds no locks yet, so it may wait for any other. P99 (claims): a function doesn't wait where it would fail
+    /// afterwards: behind an older function, or for a write in its range. Its client may have repeated it by then, and that failure
+    /// would need an entry (P71, settled retries).
     fn wait_at_home(
         &mut self,
         local: &mut LocalReplica,
@@ -151,7 +152,9 @@ impl Primary {
         handle: RequestHandle,
         proposal: TransactionProposal,
     ) {
-        match self.transactions.claims.are_in_the_way_of(&proposal.parts[0].1) {
+        let part = &proposal.parts[0].1;
+        let is_in_range = part.rank.is_some() && proposal.ranges.iter().any(|it| key.starts_with(&it.range.prefix));
+        match is_in_range || self.transactions.claims.are_in_the_way_of(part) {
             true => local.outbox.reply(handle, Answer::Error(ErrorCode::Conflict)),
             false => self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal)),
         }
