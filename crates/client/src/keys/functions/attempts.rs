@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{ErrorCode, ListedRange, OnFailure, ProtocolLevel, Stamp, Transaction, TransactionOperation};
+use types::{ErrorCode, ListedRange, OnFailure, Stamp, Transaction, TransactionOperation};
 use wire::Backoff;
 
 /// How long the client's other transactions wait for one that has its turn, if the cluster is near.
@@ -52,8 +52,7 @@ impl Attempts {
 
     /// Returns the argument for the next run of the function.
     pub fn begin(&self) -> Tx {
-        let lists_drafts = self.failures > 0 && self.client.view().level >= ProtocolLevel::V0_8;
-        Tx::new(self.client.clone(), self.ticket.clone(), lists_drafts)
+        Tx::new(self.client.clone(), self.ticket.clone(), self.failures > 0)
     }
 
     /// Makes the writes of a run. Returns false if the function has to run again instead.

@@ -1,4 +1,4 @@
-//! P102 (drafts): the list of a function that runs again shows writes that are not committed yet.
+//! P102 (drafts): a contended list of a function shows writes that are not committed yet.
 
 use crate::error::Error;
 use crate::keys::client::Client;

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use types::limits::TRANSACTION_RANGES_MAX;
-use types::{Fence, LeaseId, Lifetime, ListedRange, RangeQuery, Seq};
+use types::{Fence, LeaseId, Lifetime, ListedRange, ProtocolLevel, RangeQuery, Seq};
 
 /// What the function of [`Client::run_transaction`] gets. Its reads see its own writes, which are made when the function returns.
 /// Clones belong to the same run.
@@ -22,15 +22,16 @@ use types::{Fence, LeaseId, Lifetime, ListedRange, RangeQuery, Seq};
 pub struct Tx {
     client: Client,
     ticket: Arc<Ticket>,
-    lists_drafts: bool,
+    /// An earlier run has failed.
+    is_repeated: bool,
     /// `None` once the function has returned.
     run: Arc<Mutex<Option<Run>>>,
 }
 
 impl Tx {
-    pub(super) fn new(mut client: Client, ticket: Arc<Ticket>, lists_drafts: bool) -> Tx {
+    pub(super) fn new(mut client: Client, ticket: Arc<Ticket>, is_repeated: bool) -> Tx {
         client.belongs_to_tx = true;
-        Tx { client, ticket, lists_drafts, run: Arc::new(Mutex::new(Some(Run::default()))) }
+        Tx { client, ticket, is_repeated, run: Arc::new(Mutex::new(Some(Run::default()))) }
     }
 
     /// Ends the run. Any later use of a clone fails, because its writes would be lost.
@@ -131,7 +132,9 @@ impl Tx {
 
     /// The first keys of a list, as the cluster has them.
     async fn stored(&self, options: ListOptions, query: &RangeQuery, limit: usize) -> Result<Stored, Error> {
-        if self.lists_drafts
+        let is_contended = self.is_repeated || self.ticket.has_turn();
+        if is_contended
+            && self.client.view().level >= ProtocolLevel::V0_8
             && let Some(draft) = self.client.draft(query, limit).await?
         {
             return Ok(draft);

@@ -20,8 +20,8 @@ use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use types::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, transaction_time_factor};
 use types::{
-    AttemptId, Batch, Change, ErrorCode, GrantQuestion, OperationResult, PartitionId, RecordKey, RecordKind,
-    Remembered, RequestId, Seq, Stamp, TransactionOutcome, TransactionPart, WriteOutcome,
+    AttemptId, Batch, Change, ErrorCode, GrantQuestion, ListedRange, OperationResult, PartitionId, RecordKey,
+    RecordKind, Remembered, RequestId, Seq, Stamp, TransactionOutcome, TransactionPart, WriteOutcome,
 };
 
 /// The encoded result of a step that returns an integer, at most.
@@ -61,6 +61,15 @@ fn to_remember(outcome: &TransactionOutcome) -> Option<Bytes> {
 /// P71 (settled retries): whether an outcome that changes nothing gets an entry all the same.
 fn must_log(is_asked: bool, outcome: &TransactionOutcome) -> bool {
     is_asked && to_remember(outcome).is_some()
+}
+
+/// P102 (drafts): a draft that is outdated stays so, in its term and in all others. So no earlier copy of the request can take effect later.
+fn fails_for_good(local: &LocalReplica, proposal: &TransactionProposal) -> bool {
+    let is_outdated = |listed: &ListedRange| {
+        listed.draft_of.is_some()
+            && local.data.first_change(std::slice::from_ref(listed), local.data.log.last().seq).is_some()
+    };
+    proposal.logs_outcome && proposal.parts[0].1.otherwise.is_empty() && proposal.ranges.iter().any(is_outdated)
 }
 
 impl Primary {
@@ -178,9 +187,10 @@ impl Primary {
         let seen = own.seen;
         let mut changes = own.into_branch(succeeded);
         let failed = evaluation::cancelling_step(proposal.on_failure, &outcome, proposal.parts.iter().map(|it| &it.1));
-        if (changes.is_empty() && !must_log(proposal.logs_outcome, &outcome)) || failed.is_some() {
+        let is_settled = fails_for_good(local, proposal);
+        if (changes.is_empty() && !must_log(proposal.logs_outcome && !is_settled, &outcome)) || failed.is_some() {
             let seen = self.keep_fence(local, new_fence).unwrap_or(seen);
-            let answer = failed.map_or_else(|| self.transacted(outcome, false), Answer::Cancelled);
+            let answer = failed.map_or_else(|| self.transacted(outcome, is_settled), Answer::Cancelled);
             return self.answer_as_read(handle, answer, seen);
         }
         let TransactionProposal { id, digest, stamp, forget_before, .. } = proposal;
