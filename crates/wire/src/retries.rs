@@ -26,7 +26,7 @@ pub fn settles_lost_attempts(operation: &ClientOperation, outcome: AttemptOutcom
         AttemptOutcome::Written => true,
         // If an earlier attempt had taken effect, its answer would have been repeated. If one still arrives, it is refused as well.
         AttemptOutcome::GrantEnded => true,
-        // P71 (settled retries): the primary remembers a logged outcome like a write.
+        // P71 (settled retries): the primary remembers a logged outcome like a write. An outdated draft counts as logged (P102, drafts).
         AttemptOutcome::Transacted { succeeded, results, is_logged } => {
             let is_remembered = is_logged || results.iter().any(OperationResult::has_changed);
             is_remembered || (!succeeded && is_failure_final(operation))
