@@ -201,10 +201,8 @@ impl PartitionData {
     pub(crate) fn first_change(&self, ranges: &[ListedRange], through: Seq) -> Option<Seq> {
         let first_in = |ListedRange { range, at, draft_of }: &ListedRange| {
             // P102 (drafts): in another term, other entries may have taken the place of those that it has shown.
-            if draft_of.is_some_and(|term| term != self.log.last().term) {
-                return Some(Seq(0));
-            }
-            let entries = self.log.following(*at, through, range).ok().filter(|_| *at <= through);
+            let is_replaced = draft_of.is_some_and(|term| term != self.log.last().term);
+            let entries = self.log.following(*at, through, range).ok().filter(|_| *at <= through && !is_replaced);
             let Some(mut entries) = entries else { return Some(Seq(0)) };
             let changes_range = |entry: &&Entry| {
                 let batch = Batch::decode(&entry.payload).expect("an entry is decoded before it is appended");
