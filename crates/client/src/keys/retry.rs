@@ -277,7 +277,7 @@ impl<'a> RetriedRequest<'a> {
             }
             ErrorCode::DeadlineExceeded => self.retry_at_primary(),
             // P99 (claims): its function knows how much time is left.
-            ErrorCode::Conflict if self.is_ranked() && !self.may_have_happened => {
+            ErrorCode::Conflict if self.may_return_to_function() => {
                 return Err(self.failure(code, message));
             }
             code if code.is_retryable() => self.retry_at_primary(),
@@ -287,8 +287,9 @@ impl<'a> RetriedRequest<'a> {
         Ok(next)
     }
 
-    fn is_ranked(&self) -> bool {
-        matches!(self.operation, ClientOperation::Transact(.., Some(_), _, _))
+    /// A request that may have taken effect must be settled first.
+    fn may_return_to_function(&self) -> bool {
+        matches!((&self.operation, self.may_have_happened), (ClientOperation::Transact(.., Some(_), _, _), false))
     }
 
     /// Follows the node's hint, but never two hints in a row: two nodes may name each other.
