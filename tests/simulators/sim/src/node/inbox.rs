@@ -135,7 +135,8 @@ impl Node {
                 ctx.trace.note(now, &[4, machine as u64, view.epoch.0], || format!("{name}: view {}", view.epoch));
                 if let Some(process) = &mut self.process {
                     let boot = types::BootId((((machine as u64 + 1) << 20) + process.start) as u32);
-                    process.replicas.iter_mut().for_each(|replica| replica.set_boot(boot, view.level));
+                    process.level = process.level.max(view.level);
+                    process.replicas.iter_mut().for_each(|replica| replica.set_boot(boot, process.level));
                 }
                 for (partition, configuration) in view.partition_count.ids().zip(&view.configurations) {
                     let configuration = configuration.clone();
@@ -258,7 +259,7 @@ impl Node {
         process.handles += 1;
         let (handle, partition) = (RequestHandle(process.handles), request.partition);
         if let RequestBody::Mutate { id, .. } | RequestBody::Transact { id, .. } = &request.body
-            && process.told_view.as_ref().is_none_or(|view| view.level < ProtocolLevel::V0_8)
+            && process.level < ProtocolLevel::V0_8
         {
             ctx.invariants.arrived_at_level_0_7(*id);
         }

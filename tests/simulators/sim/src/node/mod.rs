@@ -67,6 +67,8 @@ struct RunningProcess {
     writing_view: Epoch,
     /// The last view that the replicas have heard of.
     told_view: Option<Arc<View>>,
+    /// That of the newest view. Replicas also hear of older ones here, but a real node passes on only newer ones.
+    level: types::ProtocolLevel,
     requests: BTreeMap<RequestHandle, Request>,
     /// P31 (expired keys): the time that had certainly come when each list arrived, and each snapshot.
     listed_at_ms: BTreeMap<RequestHandle, u64>,
@@ -181,6 +183,7 @@ impl Node {
             next_page_at: 0,
             writing_view: Epoch(0),
             told_view: None,
+            level: types::ProtocolLevel::V0_7,
             requests: BTreeMap::new(),
             listed_at_ms: BTreeMap::new(),
             opened_at_ms: BTreeMap::new(),
