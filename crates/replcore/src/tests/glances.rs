@@ -1,11 +1,13 @@
-//! P100 (glances) and P101 (index of names) in a partition with one replica. The simulator has the confirmations.
+//! P100 (glances) and P101 (index of names). The simulator adds locks, expiry and faults.
 
 use super::alone::Alone;
-use crate::{Event, Glances, NodeRounds, RequestHandle, Settings, State, StateDamaged};
+use super::single_replica::SingleReplica;
+use crate::{Body, Event, Glances, Message, NodeRounds, PromiseCount, RequestHandle, Settings, State, StateDamaged};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use types::{
-    Generation, KeyRange, ProtocolLevel, RangePart, RangePurpose, RangeQuery, Record, RecordKey, RecordKind, Seq,
+    Generation, KeyRange, NodeId, PartitionId, ProtocolLevel, RangePart, RangePurpose, RangeQuery, Record, RecordKey,
+    RecordKind, Seq, Term,
 };
 
 /// Has no timers, and must not be read.
@@ -98,4 +100,30 @@ fn an_index_ends_when_it_is_too_large_or_unused() {
     assert_eq!(glance(&mut alone, count("k")).map(|part| part.count), Some(10));
     (0..12).for_each(|_| drop(alone.step(Event::Age)));
     assert!(!alone.replica.keeps_for_readers() && alone.replica.memory_use().names == 0);
+}
+
+/// Guards against a deposed primary that answers from its memory.
+#[test]
+fn a_glance_needs_a_later_count_that_is_unchanged() {
+    let (mut node, mut rounds) = (SingleReplica::serving(None), NodeRounds::default());
+    let mut take = |rounds: &mut NodeRounds| {
+        let mut glances = Glances::new(RangeQuery::position());
+        glances.take(&mut node.replica, &Unread, Seq(0), rounds)?;
+        assert_eq!(rounds.begin().count(), 2, "both followers are asked");
+        Some(glances)
+    };
+    for (term, is_known) in [(1, false), (2, true)] {
+        let confirmed = Message { term: Term(term), body: Body::Confirmed { nonce: 1, promises: PromiseCount(7) } };
+        [2, 3].into_iter().for_each(|peer| rounds.on_receive(NodeId(peer), PartitionId(0), &confirmed));
+        assert_eq!(take(&mut rounds).is_some(), is_known, "the followers have confirmed term {term}");
+    }
+    for (round, promises, doubtful) in [(2, 7, vec![]), (3, 8, vec![PartitionId(0)])] {
+        let mut glances = take(&mut rounds).unwrap();
+        for (peer, round) in [(2, round - 1), (2, round + 1), (4, round)] {
+            assert_eq!(glances.on_counted(NodeId(peer), round, PromiseCount(7), &rounds), []);
+            assert_eq!(glances.take_confirmed(), [], "after round {round} of n{peer}");
+        }
+        assert_eq!(glances.on_counted(NodeId(3), round, PromiseCount(promises), &rounds), doubtful);
+        assert_eq!(glances.take_confirmed().len(), 1 - doubtful.len());
+    }
 }

@@ -3,6 +3,7 @@
 mod aging;
 mod alone;
 mod cluster;
+mod drafts;
 mod glances;
 mod hashes;
 mod hostile_messages;
