@@ -3,7 +3,7 @@
 use crate::bulk::sample;
 use crate::measurement::{Figure, Sample, VALUE_BYTES, bench_results, command_for};
 use crate::stores::{Cluster, Store};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::ffi::OsString;
 use std::path::Path;
@@ -34,7 +34,7 @@ pub(crate) const LOADS: [(&str, &str); 15] = [
 pub(crate) struct Prefixes<'a> {
     /// `compare-load`.
     pub(crate) program: &'a Path,
-    /// Names from [`LOADS`]. Empty for all.
+    /// Names from [`LOADS`]. Empty for all that every store has.
     pub(crate) loads: &'a [String],
     pub(crate) clients: u32,
     pub(crate) seconds: u64,
@@ -42,7 +42,9 @@ pub(crate) struct Prefixes<'a> {
 
 impl Prefixes<'_> {
     pub(crate) fn measure(&self, store: &Store, directory: &Path) -> Result<Vec<Sample>> {
-        let is_chosen = |(name, _): &(&str, &str)| self.loads.is_empty() || self.loads.iter().any(|it| it == name);
+        let is_chosen = |(name, _): &(&str, &str)| {
+            (self.loads.is_empty() && *name != REPORT) || self.loads.iter().any(|it| it == name)
+        };
         let chosen = || LOADS.into_iter().filter(is_chosen);
         let busy: Vec<_> = chosen().filter(|(name, _)| ![IDLE_WATCHES, REPORT].contains(name)).collect();
         let mut samples = Vec::new();
@@ -75,9 +77,7 @@ impl Prefixes<'_> {
         }
         for (name, heading) in chosen().filter(|(name, _)| *name == REPORT) {
             let cluster = store.start(directory)?;
-            if cluster.dhtctl.is_none() {
-                continue;
-            }
+            ensure!(cluster.dhtctl.is_some(), "{} has no load {REPORT}; run that without --with", store.name);
             let results =
                 Prefixes { seconds: REPORT_TIME_FACTOR * self.seconds, ..*self }.run(store, &cluster, name)?;
             add(heading, Figure::Ms, &results["report_ms"])?;
