@@ -52,11 +52,15 @@ impl Lease {
         ttl_ms: u64,
         lock: Option<(String, LockRequest)>,
     ) -> PyResult<Lease> {
-        let lease = Arc::new(coordination.grant(Duration::from_millis(ttl_ms)).await.map_err(exception)?);
-        let held = match lock {
-            Some((name, request)) => Some(coordination.lock(&name, &lease, request).await.map_err(exception)?),
-            None => None,
+        let ttl = Duration::from_millis(ttl_ms);
+        let granted = match lock {
+            Some((name, request)) => {
+                coordination.lock_with_lease(&name, ttl, request).await.map(|(lease, held)| (lease, Some(held)))
+            }
+            None => coordination.grant(ttl).await.map(|lease| (lease, None)),
         };
+        let (lease, held) = granted.map_err(exception)?;
+        let lease = Arc::new(lease);
         let (fence, calls) = (held.as_ref().map(HeldLock::fence), watch::Sender::new(()));
         let (holding, holds) = watch::channel(());
         let mut guard = JoinSet::new();

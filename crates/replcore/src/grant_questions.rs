@@ -11,6 +11,9 @@ use types::{AttemptId, GrantQuestion};
 
 /// While so many questions are on their way, checks gather for the next one.
 const OPEN_MAX: usize = 2;
+/// The same while answers take longer than [`SLOW_AFTER_MS`]. Waiting for one would then cost more than another question.
+const OPEN_WHEN_SLOW_MAX: usize = 32;
+const SLOW_AFTER_MS: u64 = 2;
 /// An answer is late after the first of these times, plus three times as long as the last answer took, and after the second at most.
 const PATIENCE_MIN_MS: u64 = 250;
 const PATIENCE_MAX_MS: u64 = 3_000;
@@ -63,7 +66,8 @@ impl GrantQuestions {
 
     /// A question to send now, with its number.
     pub fn next_question(&mut self, now_ms: u64) -> Option<(u64, GrantQuestion)> {
-        if self.waiting.is_empty() || self.open.len() >= OPEN_MAX {
+        let open_max = if self.is_slow() { OPEN_WHEN_SLOW_MAX } else { OPEN_MAX };
+        if self.waiting.is_empty() || self.open.len() >= open_max {
             return None;
         }
         let (mut all, mut checks) = (GrantQuestion::default(), Vec::new());
@@ -86,6 +90,11 @@ impl GrantQuestions {
     /// The question was not sent, or the leader can't answer it. Returns the checks that fail.
     pub fn on_failure(&mut self, number: u64) -> Vec<AttemptId> {
         self.open.remove(&number).map(|open| open.checks).unwrap_or_default()
+    }
+
+    /// Whether the last answer took so long that the leader or its majority may be in another zone.
+    pub fn is_slow(&self) -> bool {
+        self.last_answer_ms > SLOW_AFTER_MS
     }
 
     fn patience_ms(&self) -> u64 {
@@ -125,6 +134,19 @@ mod tests {
         assert_eq!(ask(&mut questions, 1), Some((3, vec![3, 4])));
         assert_eq!(questions.set_session(true), [check(2), check(3), check(4)]);
         assert_eq!(questions.on_answer(3, 2), [], "its checks have failed");
+    }
+
+    #[test]
+    fn questions_to_a_distant_leader_do_not_wait_for_each_other() {
+        let mut questions = GrantQuestions::default();
+        questions.set_session(true);
+        add(&mut questions, 1);
+        ask(&mut questions, 0);
+        questions.on_answer(1, 20);
+        for counter in 2..18 {
+            add(&mut questions, counter);
+            assert_eq!(ask(&mut questions, 20), Some((counter, vec![counter])));
+        }
     }
 
     /// Guards against readers that wait for a silent leader again and again, and against a far leader whose answers are always late.

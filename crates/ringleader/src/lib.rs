@@ -56,8 +56,9 @@
 //! # use std::time::Duration;
 //! # async fn nightly(client: Client) -> Result<(), Error> {
 //! let coordination = Coordination::through(client.leaders().clone(), client.timeout())?;
-//! let lease = coordination.grant(Duration::from_secs(10)).await?;
-//! let holder = coordination.lock("nightly", &lease, LockRequest::new("host-a")).await?.fenced(&client);
+//! let ttl = Duration::from_secs(10);
+//! let (lease, lock) = coordination.lock_with_lease("nightly", ttl, LockRequest::new("host-a")).await?;
+//! let holder = lock.fenced(&client);
 //! holder.put("report", "done", Condition::None).await?;
 //! lease.revoke().await?;
 //! # Ok(())

@@ -19,6 +19,7 @@
 //! - [`console`] is the web console on the HTTP port. [`history_keeper`] and [`introductions`] collect what it shows.
 //! - [`certificates`] signs the certificates of an encrypted cluster.
 //! - [`join_group`] lets a new member enter a running group. [`identity`] remembers who this member is.
+//! - [`rounds`] lets commits and confirmations overlap when the members are far apart.
 //! - [`old_peers`] refuses servers that are too old for this release.
 //! - [`server`] puts everything together.
 //!
@@ -46,6 +47,7 @@ mod network;
 mod old_peers;
 mod raft;
 mod recent_views;
+mod rounds;
 mod server;
 mod services;
 mod task_keeper;

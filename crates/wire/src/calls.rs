@@ -24,6 +24,8 @@ impl Call {
             Call::VerificationVerify | Call::VerificationCompact => Needs::Operate,
             Call::LeadersAudit | Call::LeadersReport => Needs::Operate,
             Call::PeerExchange | Call::PeerProbe | Call::RelayReach | Call::RelayTunnel => Needs::Node,
+            Call::RaftVouch => Needs::Node,
+            Call::RaftAppendStream => Needs::Viewleader,
             Call::LeadersSession | Call::LeadersLastMark => Needs::NewNode,
             Call::RaftAppendEntries | Call::RaftPreVote | Call::RaftVote | Call::RaftInstallSnapshot => {
                 Needs::Viewleader

@@ -1,6 +1,7 @@
 //! Leases: they end after a time to live (TTL) unless they are renewed.
 
 use super::boot_clock::{BootInstant, LOOK_EVERY};
+use super::grants::{Grant, revocation};
 use super::leader_connection::Command;
 use super::renewals::{Keeper, LeaseState, renewal_due};
 use super::requests::{Coordination, mismatch};
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
-use types::{ErrorCode, LeaseId};
+use types::{ErrorCode, FencingToken, LeaseId};
 use wire::v1;
 use wire::v1::coordination_reply::Reply;
 use wire::v1::coordination_request::Request;
@@ -61,12 +62,22 @@ impl Coordination {
     /// [`Error::NoViewleader`], [`Error::Invalid`], [`Error::NotDone`]; [`Error::CoordinationUnknown`], after which a
     /// lease may exist until its TTL has passed.
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
+        Ok(self.grant_with(ttl, None).await?.0)
+    }
+
+    /// Also returns the token, if the lease has taken the lock.
+    pub(super) async fn grant_with(
+        &self,
+        ttl: Duration,
+        lock: Option<v1::FreeLock>,
+    ) -> Result<(Lease, Option<FencingToken>), Error> {
         let ttl = Duration::from_millis(milliseconds(ttl));
         let deadline = self.deadline();
         loop {
             // Any attempt may have created the lease, and repeating a grant doesn't renew it. So the time counts from here.
             let mut sent_at = BootInstant::now();
-            let id = self.grant_by(ttl, deadline).await?;
+            let mut grant = Grant::send(self, milliseconds(ttl), lock.clone());
+            let (id, token) = grant.answer(deadline).await?;
             // After a slow grant, little or nothing of that time is left.
             if renewal_due(sent_at, ttl) <= Instant::now() {
                 sent_at = match self.refresh(id, ttl, deadline).await {
@@ -75,7 +86,8 @@ impl Coordination {
                     renewed => renewed?,
                 };
             }
-            return Ok(Lease::keep(self, id, ttl, sent_at));
+            grant.settle();
+            return Ok((Lease::keep(self, id, ttl, sent_at), token));
         }
     }
 
@@ -95,15 +107,7 @@ impl Coordination {
     /// # Errors
     /// As [`Coordination::grant`].
     pub async fn grant_without_renewal(&self, ttl: Duration) -> Result<LeaseId, Error> {
-        self.grant_by(ttl, self.deadline()).await
-    }
-
-    async fn grant_by(&self, ttl: Duration, deadline: Instant) -> Result<LeaseId, Error> {
-        let grant = v1::GrantLease { client: self.client_id(), counter: self.next_number(), ttl_ms: milliseconds(ttl) };
-        match self.request(Request::Grant(grant), deadline).await? {
-            Reply::Granted(granted) => Ok(LeaseId(granted.lease)),
-            other => Err(mismatch(&other)),
-        }
+        Ok(Grant::send(self, milliseconds(ttl), None).answer(self.deadline()).await?.0)
     }
 
     /// Renews a lease once.
@@ -294,10 +298,6 @@ impl Drop for Lease {
             self.coordination.notify(revocation(self.id));
         }
     }
-}
-
-fn revocation(lease: LeaseId) -> Request {
-    Request::Revoke(v1::RevokeLease { lease: lease.0, with_progress: true })
 }
 
 fn keys_may_remain(lease: LeaseId) -> Error {

@@ -97,7 +97,51 @@ impl Coordination {
         }
     }
 
-    /// Acquires a lock. Clients that wait get it in the order in which they asked. The first answer has to come within the
+    /// Acquires a lock with a new lease of its own. If the lock is free, that takes one step. Revoking the lease releases the lock, and
+    /// so does dropping it. If the call fails or its future is dropped, the lease is revoked in the background.
+    ///
+    /// # Errors
+    /// As [`Coordination::grant`] and [`Coordination::lock`].
+    pub async fn lock_with_lease(
+        &self,
+        name: &str,
+        ttl: Duration,
+        request: impl Into<LockRequest>,
+    ) -> Result<(Lease, HeldLock), Error> {
+        let request = request.into();
+        let (lease, held) = self.grant_and_try_lock(name, ttl, &request).await?;
+        let held = match held {
+            Some(held) => held,
+            None => self.lock(name, &lease, request).await?,
+        };
+        Ok((lease, held))
+    }
+
+    /// The first step of [`Coordination::lock_with_lease`], for a program that needs the lease while it waits. `None` says nothing
+    /// about the lock: go on with [`Coordination::lock`] and the same request, or drop the lease.
+    ///
+    /// # Errors
+    /// As [`Coordination::grant`].
+    pub async fn grant_and_try_lock(
+        &self,
+        name: &str,
+        ttl: Duration,
+        request: &LockRequest,
+    ) -> Result<(Lease, Option<HeldLock>), Error> {
+        let (name, client) = (name.to_owned(), request.client.clone());
+        // P111 (a lease with its lock): if the answer is lost, only the end of the lease frees the lock.
+        let lock = request.ends_with_lease.then(|| v1::FreeLock {
+            name: name.clone(),
+            client: client.clone(),
+            value: request.value.clone(),
+        });
+        let (lease, token) = self.grant_with(ttl, lock).await?;
+        let Some(token) = token else { return Ok((lease, None)) };
+        Claim::new(self, (name.clone(), client.clone()), &lease, true).is_granted();
+        Ok((lease, Some(HeldLock { name, client, token })))
+    }
+
+    /// Acquires a lock with a lease that exists already. Clients that wait get it in the order in which they asked. The first answer has to come within the
     /// timeout, and so has the last one after the wait is over. If the call fails or its future is dropped, its claim is given
     /// up in the background.
     ///

@@ -10,6 +10,7 @@
 
 mod boot_clock;
 mod claims;
+mod grants;
 mod leader_connection;
 mod leases;
 mod locks;

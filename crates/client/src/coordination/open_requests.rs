@@ -79,6 +79,11 @@ fn may_have_several_answers(request: &Request) -> bool {
     matches!(request, Acquire(_) | Observe(_) | Revoke(_) | ListLeases(_) | ListLocks(_))
 }
 
+/// P111 (a lease with its lock): changes a grant that may have arrived before. It gets the same lease, and keeps a delayed copy from taking the lock.
+pub(super) fn mark_repeated(request: &mut v1::GrantLease) {
+    request.repeated |= request.lock.take().is_some();
+}
+
 impl OpenRequests {
     pub(super) fn is_empty(&self) -> bool {
         self.requests.is_empty()
@@ -116,6 +121,9 @@ impl OpenRequests {
         requests.retain(|_, open| !matches!(open.caller, Caller::HasLeft(until) if until <= now));
         for (number, open) in &mut requests {
             open.is_repeated |= std::mem::take(&mut open.is_sent);
+            if let (Request::Grant(grant), true) = (&mut open.request, open.is_repeated) {
+                mark_repeated(grant);
+            }
             self.unsent.insert(place_in_line(*number, &open.request));
         }
         self.requests = requests;

@@ -46,7 +46,7 @@ impl Ledger {
             Request::Grant(grant) => {
                 self.counted_from.entry(grant.counter).or_insert(now);
                 self.last_grant_at = Some(now);
-                Reply::Granted(v1::LeaseGranted { lease: grant.counter, ttl_ms: grant.ttl_ms })
+                Reply::Granted(v1::LeaseGranted { lease: grant.counter, ttl_ms: grant.ttl_ms, token: 0 })
             }
             Request::Keep(v1::KeepLeases { leases }) => {
                 let (alive, gone): (Vec<_>, _) = leases.into_iter().partition(|id| self.counted_from.contains_key(id));

@@ -19,6 +19,24 @@ pub struct Claim {
     pub value: Bytes,
 }
 
+/// A lock that a new lease takes, if it is free.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FreeLock {
+    /// The name of the lock.
+    pub name: String,
+    /// The client's name, for people.
+    pub client: String,
+    /// Shown to clients that observe the lock.
+    pub value: Bytes,
+}
+
+impl FreeLock {
+    /// The first claim of the lease. It is bound, because the client may never learn of it.
+    pub(super) fn claim(&self, lease: LeaseId) -> Claim {
+        Claim { client: self.client.clone(), lease, number: 1, bound: true, value: self.value.clone() }
+    }
+}
+
 /// What makes two claims on a lock those of one client. The later claim then replaces the earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Identity {

@@ -38,7 +38,7 @@ pub mod leases;
 pub mod locks;
 mod request;
 
-pub use claim::Claim;
+pub use claim::{Claim, FreeLock};
 pub use key_places::KeyPlaces;
 pub use lease_ages::{LeaseAges, TimeReport};
 pub use lease_clock::{LeaseClock, LedTime};
@@ -109,6 +109,17 @@ impl Coordination {
             Request::GrantTo { owner, request, ttl_ms } => {
                 let (lease, ttl_ms) = self.leases.grant(*request, *ttl_ms, Some(owner))?;
                 Ok(Done::Granted { lease, ttl_ms })
+            }
+            Request::GrantWithLock { owner, request, ttl_ms, lock } => {
+                let newest_before = self.leases.minted();
+                let (lease, ttl_ms) = self.leases.grant(*request, *ttl_ms, owner.as_deref())?;
+                // P111 (a lease with its lock): a copy of the request must not take a lock that its client has given up.
+                let is_new = lease.0 > newest_before;
+                let claim = (&lock.claim(lease), Identity::Lease);
+                Ok(match is_new.then(|| self.locks.acquire(&mut self.leases, &lock.name, claim, false, touched)) {
+                    Some(Ok(Done::Held(token))) => Done::GrantedWithLock { lease, ttl_ms, token },
+                    _ => Done::Granted { lease, ttl_ms },
+                })
             }
             Request::KeepAlive(leases) => {
                 Ok(Done::KeptAlive(leases.iter().map(|lease| self.leases.keep_alive(*lease)).collect()))

@@ -1,6 +1,6 @@
 //! Requests about leases and locks, their limits and their outcomes.
 
-use super::claim::Claim;
+use super::claim::{Claim, FreeLock};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN, LOCK_NAME_BYTES_MAX, LOCK_VALUE_BYTES_MAX};
@@ -81,6 +81,17 @@ pub enum Request {
     PlaceKeys(Vec<(LeaseId, PartitionId)>),
     /// P89 (keys of leases): these partitions have deleted the keys of these ended leases.
     KeysGone(Vec<(LeaseId, PartitionId)>),
+    /// P111 (a lease with its lock): as [`Request::Grant`] or [`Request::GrantTo`]. If the lease is new and the lock is free, the lease
+    /// takes it.
+    GrantWithLock {
+        /// The name of the user who asks; `None` if anyone may use the lease.
+        owner: Option<String>,
+        /// Identifies the request.
+        request: RequestId,
+        /// The lease ends if it is not renewed for this long.
+        ttl_ms: u64,
+        lock: FreeLock,
+    },
 }
 
 impl Request {
@@ -96,6 +107,11 @@ impl Request {
                 check_name("user", owner)?;
                 check_ttl(*ttl_ms)
             }
+            Request::GrantWithLock { owner, ttl_ms, lock, .. } => {
+                owner.iter().try_for_each(|owner| check_name("user", owner))?;
+                check_ttl(*ttl_ms)?;
+                check_claim(&lock.name, &lock.client, &lock.value)
+            }
             Request::KeepAlive(_) | Request::Revoke(_) | Request::Expire(_) => Ok(()),
             Request::PlaceKeys(_) | Request::KeysGone(_) => Ok(()),
             Request::RetireTokens(through) if *through > RETIRED_TOKENS_MAX => {
@@ -106,9 +122,7 @@ impl Request {
             }
             Request::RetireTokens(_) | Request::SkipNumbers(_) | Request::RetireLeases(_) => Ok(()),
             Request::Acquire { name, claim, .. } | Request::AcquireByName { name, claim, .. } => {
-                check_lock_name(name)?;
-                check_name("client", &claim.client)?;
-                check_value(&claim.value)
+                check_claim(name, &claim.client, &claim.value)
             }
             Request::Release { name, client, .. } => {
                 check_lock_name(name)?;
@@ -149,6 +163,13 @@ pub enum Done {
     TokensRetired(FencingToken),
     /// The places of keys are up to date.
     Noted,
+    /// The lease is new, and holds the lock.
+    GrantedWithLock {
+        lease: LeaseId,
+        /// Its time to live without a renewal.
+        ttl_ms: u64,
+        token: FencingToken,
+    },
 }
 
 /// Why a request changed nothing: one line for the client's user.
@@ -201,7 +222,9 @@ fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_value(value: &Bytes) -> Result<(), Refusal> {
+fn check_claim(lock: &str, client: &str, value: &Bytes) -> Result<(), Refusal> {
+    check_lock_name(lock)?;
+    check_name("client", client)?;
     if value.len() > LOCK_VALUE_BYTES_MAX {
         let why = format!("the value has {} bytes, but only {LOCK_VALUE_BYTES_MAX} are allowed", value.len());
         return Err(Refusal::Invalid(why));

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt::Write;
 use types::{FencingToken, GrantQuestion, LeaseId, PartitionId, RequestId};
-use viewcore::coordination::{Claim, Coordination, Done, LeaseClock, Outcome, Request};
+use viewcore::coordination::{Claim, Coordination, Done, FreeLock, LeaseClock, Outcome, Request};
 
 /// A group of one member that commits at once, and the clocks of its leaders.
 #[derive(Default)]
@@ -55,6 +55,9 @@ impl World {
 fn show(outcome: &Outcome) -> String {
     match outcome {
         Ok(Done::Granted { lease, ttl_ms }) => format!("lease {lease} for {ttl_ms} ms"),
+        Ok(Done::GrantedWithLock { lease, ttl_ms, token }) => {
+            format!("lease {lease} for {ttl_ms} ms, held with {token}")
+        }
         Ok(Done::KeptAlive(alive)) => format!("kept alive {alive:?}"),
         Ok(Done::Revoked(was_alive)) => format!("revoked, was alive: {was_alive}"),
         Ok(Done::Expired(count)) => format!("{count} expired"),
@@ -83,11 +86,19 @@ impl goldenscript::Runner for World {
                 self.now_ms += args.next_pos().ok_or("how long?")?.parse::<u64>()?;
                 String::new()
             }
-            // grant TTL_MS id=N
+            // grant TTL_MS id=N [lock=NAME as=CLIENT]
             "grant" => {
                 let ttl_ms = args.next_pos().ok_or("how long?")?.parse()?;
                 let counter = args.take_key("id").ok_or("id=")?.parse()?;
-                self.apply(&Request::Grant { request: RequestId { client: 1, counter }, ttl_ms })
+                let request = RequestId { client: 1, counter };
+                match args.take_key("lock").map(str::to_owned) {
+                    Some(name) => {
+                        let client = args.take_key("as").ok_or("as=")?.to_owned();
+                        let lock = FreeLock { name, client, value: Bytes::new() };
+                        self.apply(&Request::GrantWithLock { owner: None, request, ttl_ms, lock })
+                    }
+                    None => self.apply(&Request::Grant { request, ttl_ms }),
+                }
             }
             // keep LEASE…
             "keep" => {
@@ -187,7 +198,7 @@ fn restored(coordination: &Coordination) -> Coordination {
 /// Guards against unintended changes in which client holds a lock, and in when a lease ends.
 #[test]
 fn scripts() {
-    for name in ["leases", "locks", "delayed_requests"] {
+    for name in ["leases", "locks", "delayed_requests", "leases_with_locks"] {
         goldenscript::run(&mut World::default(), format!("tests/scripts/{name}")).unwrap();
     }
 }

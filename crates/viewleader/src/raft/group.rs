@@ -1,7 +1,8 @@
 //! This member of the group, as the rest of the crate uses it: propose commands, read, and watch the applied state.
 
+use super::confirmations::{self, Barriers, Unconfirmed};
 use super::group_types::Proposal;
-use super::leadership::{self, Leadership, NewerLeader, NotLeading, while_leading};
+use super::leadership::{self, Leadership, NewerLeader, NotLeading};
 use super::levels::Levels;
 use super::lock_table::LockTable;
 use super::log_store::LogStore;
@@ -11,7 +12,7 @@ use super::peer_client::PeerClients;
 use super::peer_service::PeerService;
 use super::snapshot_assembly::SnapshotAssembly;
 use super::state_machine::Raft;
-use super::timing::{HEARTBEAT_TIMEOUT, LEADER_HEARD, VOTE_TIMEOUT};
+use super::timing::{LEADER_HEARD, VOTE_TIMEOUT};
 use super::{codec, proposals, storage};
 use crate::identity::{Identity, MemberId};
 use crate::member_channels::MemberChannels;
@@ -20,12 +21,12 @@ use daemon::DataDirectory;
 use daemon::health::Health;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::{Config, LinearizerOption, ReadPolicy, SnapshotPolicy, StepDownPolicy};
+use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinSet;
 use types::access::Users;
 use types::limits::MESSAGE_BYTES_MAX;
@@ -37,8 +38,6 @@ use wire::MemberRole;
 const COMMAND_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
 /// How long a member may take to answer for the status.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
-/// The most reads that wait for a confirmation of the leadership.
-const BARRIERS_WAITING_MAX: usize = 1024;
 
 pub(crate) struct GroupOptions {
     pub(crate) directory: Arc<DataDirectory>,
@@ -103,7 +102,7 @@ pub(crate) struct Group {
     pub(super) leadership: watch::Receiver<Leadership>,
     health: Health,
     newer_leader: NewerLeader,
-    barriers: mpsc::Sender<oneshot::Sender<Result<(), NotDone>>>,
+    barriers: Barriers,
     log_failure: watch::Receiver<Option<String>>,
 }
 
@@ -129,8 +128,7 @@ impl Group {
             .map_err(|error| Error::Raft(error.to_string()))?;
         let newer_leader = NewerLeader::default();
         let leadership = leadership::follow(&raft, identity.clone(), health.clone(), newer_leader.clone());
-        let (barriers, waiting) = mpsc::channel(BARRIERS_WAITING_MAX);
-        tokio::spawn(run_barriers(raft.clone(), leadership.clone(), waiting));
+        let barriers = confirmations::start(raft.clone(), peer_clients.clone(), leadership.clone());
         // A member that joined later has a new ID from the group, so no other directory can be known for it.
         let may_vote = Arc::new(AtomicBool::new(identity.founders().is_empty()));
         Ok(Group {
@@ -245,7 +243,10 @@ impl Group {
         let (answer, answered) = oneshot::channel();
         let stopped = || NotDone::Stopped("reads are not possible any more".into());
         self.barriers.send(answer).await.map_err(|_| stopped())?;
-        answered.await.map_err(|_| stopped())?
+        answered.await.map_err(|_| stopped())?.map_err(|why| match why {
+            Unconfirmed::NotLeader => NotDone::NotLeader,
+            Unconfirmed::Stopped(why) => NotDone::Stopped(why),
+        })
     }
 
     /// The addresses of all members, as far as this one knows.
@@ -359,31 +360,5 @@ fn config(snapshot_interval: u64) -> Config {
         // Entries that are kept after a snapshot, for members that are slightly behind.
         max_in_snapshot_log_to_keep: snapshot_interval / 5,
         ..Config::default()
-    }
-}
-
-/// Confirms the leadership for all reads that wait, one round after the other.
-async fn run_barriers(
-    raft: Raft,
-    leadership: watch::Receiver<Leadership>,
-    mut waiting: mpsc::Receiver<oneshot::Sender<Result<(), NotDone>>>,
-) {
-    let mut round = Vec::new();
-    while waiting.recv_many(&mut round, BARRIERS_WAITING_MAX).await > 0 {
-        let outcome = while_leading(&leadership, confirm_leadership(&raft)).await.unwrap_or(Err(NotDone::NotLeader));
-        for answer in round.drain(..) {
-            // The read may have been cancelled meanwhile.
-            let _cancelled = answer.send(outcome.clone());
-        }
-    }
-}
-
-async fn confirm_leadership(raft: &Raft) -> Result<(), NotDone> {
-    // A follower gets one heartbeat at a time, so the read may have to wait for an earlier heartbeat before its own.
-    let by_heartbeats = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(2 * HEARTBEAT_TIMEOUT);
-    match raft.ensure_linearizable(by_heartbeats).await {
-        Ok(_) => Ok(()),
-        Err(RaftError::APIError(_)) => Err(NotDone::NotLeader),
-        Err(error) => Err(NotDone::Stopped(error.to_string())),
     }
 }

@@ -23,6 +23,7 @@ struct Inner {
     applied: RwLock<Coordination>,
     watched: Mutex<HashMap<String, watch::Sender<()>>>,
     leftovers: watch::Sender<()>,
+    tokens: watch::Sender<()>,
 }
 
 impl LockTable {
@@ -49,13 +50,23 @@ impl LockTable {
         self.inner.leftovers.subscribe()
     }
 
+    /// Signals whenever a command has issued fencing tokens.
+    pub(crate) fn watch_tokens(&self) -> watch::Receiver<()> {
+        self.inner.tokens.subscribe()
+    }
+
     pub(super) fn apply(&self, state: &ClusterState, requests: &[coordination::Request]) -> Outcome {
         let mut touched = BTreeSet::new();
         let mut applied = self.inner.applied.write();
         let had_leftovers = !applied.key_places().leftovers().is_empty();
+        let newest_token = applied.locks().tokens_issued();
         let outcome = state.coordinate(&mut applied, requests, &mut touched);
         let has_leftovers = !applied.key_places().leftovers().is_empty();
+        let has_new_tokens = applied.locks().tokens_issued() > newest_token;
         drop(applied);
+        if has_new_tokens {
+            self.inner.tokens.send_replace(());
+        }
         if had_leftovers || has_leftovers {
             self.inner.leftovers.send_replace(());
         }

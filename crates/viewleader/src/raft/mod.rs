@@ -4,7 +4,9 @@
 //! - [`log_store`]: the log and the vote, in the write-ahead log.
 //! - [`state_machine`], [`snapshot_store`] and [`lock_table`]: the applied state.
 //! - [`storage`]: how the log and the snapshot fit together after a crash.
-//! - [`peer_client`], [`peer_service`] and [`messages`]: what members send to each other.
+//! - [`raft_network`], [`peer_client`], [`peer_service`] and [`messages`]: what members send to each other.
+//! - [`append_stream`]: how the leader sends entries without waiting for the answers.
+//! - [`confirmations`] and [`vouchers`]: how the leader makes sure that it still leads, before it answers a read.
 //! - [`message_checks`] and [`snapshot_assembly`]: what a member checks before openraft acts on a message.
 //! - [`levels`]: the protocol levels that members announce to each other.
 //! - [`bootstrap`]: how a new group begins.
@@ -15,8 +17,10 @@
 //! - [`last_member`]: how the last member continues if the others are lost for good.
 //! - [`new_group`] and [`new_addresses`]: how a cluster continues if all members are lost, or have moved.
 
+mod append_stream;
 mod bootstrap;
 mod codec;
+mod confirmations;
 #[cfg(test)]
 mod crash_tests;
 mod elections;
@@ -43,6 +47,7 @@ mod peer_client;
 mod peer_service;
 mod pre_vote;
 mod proposals;
+mod raft_network;
 mod snapshot_assembly;
 mod snapshot_store;
 mod state_machine;
@@ -50,11 +55,13 @@ mod storage;
 #[cfg(test)]
 mod storage_tests;
 mod timing;
+mod vouchers;
 
 pub(crate) use bootstrap::found_or_join;
 pub(crate) use last_member::NUMBERS_LOST_MAX;
 pub use last_member::{LastMember, Remains};
 pub use new_group::NewGroup;
+pub(crate) use vouchers::Vouchers;
 
 pub(crate) use group::{Group, GroupOptions, MemberStatus, NotDone};
 pub(crate) use leadership::Leadership;

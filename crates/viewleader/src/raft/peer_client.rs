@@ -1,24 +1,23 @@
 //! Sends messages to the other members.
 
-use super::group_types::{GroupTypes, LogId, Snapshot, Vote};
+use super::group_types::{GroupTypes, LogId, Vote};
 use super::levels::Levels;
-use super::member_list::MemberNode;
-use super::messages::{
-    ANY_MEMBER, Answer, AppendReply, Candidacy, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply,
-};
-use super::snapshot_assembly::chunks;
-use super::timing::{CHUNK_TIMEOUT, ENTRIES_TIMEOUT, HEARTBEAT_TIMEOUT, VOTE_TIMEOUT};
+use super::messages::{ANY_MEMBER, Answer, AppendReply, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply};
+use super::timing::{ENTRIES_TIMEOUT, HEARTBEAT_TIMEOUT};
 use crate::identity::{DirectoryId, Identity, MemberId};
 use crate::member_channels::MemberChannels;
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
-use openraft::network::{Backoff, RPCOption};
-use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryFutureExt};
+use openraft::RPCTypes;
+use openraft::errors::{RPCError, Timeout, Unreachable};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
-use tokio::sync::watch;
-use tonic::Code;
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
 use types::limits::MESSAGE_BYTES_MAX;
 use types::{ClusterId, ProtocolLevel};
 use wire::connection::status_text;
@@ -27,11 +26,14 @@ use wire::foreign_servers;
 use wire::v1::RaftBody;
 use wire::v1::raft_client::RaftClient;
 
-/// The pause before an unreachable member is tried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
 /// Tells the sender that it was removed from the group. Members use this code for nothing else.
 pub(super) const REMOVED: Code = Code::NotFound;
+
+/// What has become of a message with entries.
+pub(super) type Appended = Result<AppendResult<GroupTypes>, RPCError<GroupTypes>>;
+
+/// What the member has sent back, unless the call was given up here.
+type Replied = Result<Result<RaftBody, Status>, NoAnswer>;
 
 /// Creates clients for the other members. Clones share the state.
 #[derive(Clone)]
@@ -78,7 +80,7 @@ impl From<tonic::Status> for NoAnswer {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Method {
+pub(super) enum Method {
     AppendEntries,
     PreVote,
     Vote,
@@ -105,39 +107,46 @@ impl PeerClients {
 }
 
 impl PeerClient {
-    /// Sends a message. P83 (protocol level): notes the level of the answer, and refuses one below the cluster's.
     async fn ask<Q: Serialize, A: DeserializeOwned>(
         &mut self,
         method: Method,
         content: Q,
         timeout: Duration,
     ) -> Result<Envelope<A>, NoAnswer> {
-        let exchanged = self.exchange::<Q, A>(method, content, timeout).await;
+        let reply = self.exchange(method, content, timeout).await;
+        self.accept(reply)
+    }
+
+    /// P83 (protocol level): notes the level of an answer, and refuses one below the cluster's.
+    fn accept<A: DeserializeOwned>(&self, reply: Replied) -> Result<Envelope<A>, NoAnswer> {
         let levels = &self.clients.levels;
-        let (reply, level) = exchanged.inspect_err(|_| levels.did_not_answer(self.target))?;
+        let (reply, level) = self.unseal(reply).inspect_err(|_| levels.did_not_answer(self.target))?;
         levels.answered(reply.from, level);
         levels.check(level).map_err(|refusal| NoAnswer::Refused(refusal.to_string()))?;
         Ok(reply)
     }
 
-    async fn exchange<Q: Serialize, A: DeserializeOwned>(
-        &mut self,
-        method: Method,
-        content: Q,
-        timeout: Duration,
-    ) -> Result<(Envelope<A>, ProtocolLevel), NoAnswer> {
+    pub(super) fn seal<Q: Serialize>(&self, content: Q) -> Result<RaftBody, NoAnswer> {
         let identity = &self.clients.identity;
-        if let Some(address) = identity.moved_to(self.target) {
-            self.address = address;
-        }
         let envelope =
             Envelope { from: identity.member(), directory: identity.directory_id(), to: self.target, content };
-        let mut request = tonic::Request::new(envelope.to_wire(identity.cluster(), self.clients.levels.own())?);
-        request.set_timeout(timeout);
+        Ok(envelope.to_wire(identity.cluster(), self.clients.levels.own())?)
+    }
+
+    fn connect(&mut self) -> Result<RaftClient<Channel>, NoAnswer> {
+        if let Some(address) = self.clients.identity.moved_to(self.target) {
+            self.address = address;
+        }
         let channel = self.clients.channels.channel(&self.address).map_err(|_| NoAnswer::Address)?;
-        let mut client = RaftClient::new(channel)
+        Ok(RaftClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    async fn exchange<Q: Serialize>(&mut self, method: Method, content: Q, timeout: Duration) -> Replied {
+        let mut request = tonic::Request::new(self.seal(content)?);
+        request.set_timeout(timeout);
+        let mut client = self.connect()?;
         // The timeout in the request does not cover the connection, which may take long to resolve a name.
         let answered = tokio::time::timeout(timeout, async {
             match method {
@@ -149,14 +158,18 @@ impl PeerClient {
                 Method::Moved => client.moved(request).await,
             }
         });
-        let reply = answered.await.map_err(|_| NoAnswer::Timeout)?;
+        Ok(answered.await.map_err(|_| NoAnswer::Timeout)?.map(tonic::Response::into_inner))
+    }
+
+    fn unseal<A: DeserializeOwned>(&self, reply: Replied) -> Result<(Envelope<A>, ProtocolLevel), NoAnswer> {
+        let (identity, reply) = (&self.clients.identity, reply?);
         match reply.as_ref().map_err(tonic::Status::code) {
             Err(REMOVED) => drop(self.clients.removed_by.send_replace(Some(self.address.clone()))),
             // The connection may be older than this member's certificate.
             Err(Code::PermissionDenied) => self.clients.channels.forget(&self.address),
             _ => {}
         }
-        let reply: RaftBody = reply?.into_inner();
+        let reply = reply?;
         // P39 (an address is no identity): a foreign server may have the expected member ID.
         let (ours, theirs) = (identity.cluster(), cluster_from_wire(&reply.cluster).unwrap_or_default());
         if ours != theirs && ![ours, theirs].contains(&ClusterId::NONE) {
@@ -188,6 +201,48 @@ impl PeerClient {
         self.check_directory(reply)
     }
 
+    /// Sends a heartbeat beside those of openraft. Returns whether the member has accepted it, and so knows no newer vote.
+    pub(super) async fn follows(&mut self, vote: Vote) -> bool {
+        let heartbeat =
+            AppendEntriesRequest::<GroupTypes> { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        let reply = self.ask::<_, Answer<AppendReply>>(Method::AppendEntries, heartbeat, HEARTBEAT_TIMEOUT).await;
+        matches!(reply.and_then(|reply| self.check_directory(reply)), Ok(Ok(AppendReply::Stored)))
+    }
+
+    pub(super) async fn append(&mut self, request: AppendEntriesRequest<GroupTypes>) -> Appended {
+        let timeout = if request.entries.is_empty() { HEARTBEAT_TIMEOUT } else { ENTRIES_TIMEOUT };
+        let (previous, last) = (request.prev_log_id, request.last_log_id());
+        let reply = self.call(Method::AppendEntries, request, timeout).await?;
+        self.appended(reply, previous, last)
+    }
+
+    pub(super) fn may_stream(&self) -> bool {
+        self.clients.levels.heard(self.target) >= Some(ProtocolLevel::V0_8)
+    }
+
+    /// A stream for [sealed](PeerClient::seal) entries. It opens when its replies are first polled.
+    pub(super) fn open_stream(
+        &mut self,
+        messages: mpsc::UnboundedReceiver<RaftBody>,
+    ) -> Result<BoxStream<'static, Result<RaftBody, Status>>, NoAnswer> {
+        let mut client = self.connect()?;
+        let messages = UnboundedReceiverStream::new(messages);
+        let opening = async move { client.append_stream(messages).await.map(tonic::Response::into_inner) };
+        Ok(opening.try_flatten_stream().boxed())
+    }
+
+    /// Reads a stream's reply to the entries after `previous`, up to `last`.
+    pub(super) fn streamed(&mut self, reply: Replied, previous: Option<LogId>, last: Option<LogId>) -> Appended {
+        let reply = self.conclude(Method::AppendEntries, self.accept(reply), ENTRIES_TIMEOUT)?;
+        self.appended(reply, previous, last)
+    }
+
+    fn appended(&mut self, reply: AppendReply, previous: Option<LogId>, last: Option<LogId>) -> Appended {
+        self.note_lost_entries(reply, previous, last);
+        let unfit = || Unreachable::from_string(format!("the answer {reply:?} does not fit the entries")).into();
+        reply.result(previous, last).ok_or_else(unfit)
+    }
+
     /// Refuses answers of a member that has lost its data directory, and with it its earlier votes.
     fn check_directory<A>(&self, reply: Envelope<A>) -> Result<A, NoAnswer> {
         match self.clients.identity.meet(reply.from, reply.directory) {
@@ -214,13 +269,23 @@ impl PeerClient {
         }
     }
 
-    async fn call<Q: Serialize, A: DeserializeOwned>(
+    pub(super) async fn call<Q: Serialize, A: DeserializeOwned>(
         &mut self,
         method: Method,
         content: Q,
         timeout: Duration,
     ) -> Result<A, RPCError<GroupTypes>> {
-        let asked = self.ask::<Q, Answer<A>>(method, content, timeout).await;
+        let asked = self.ask(method, content, timeout).await;
+        self.conclude(method, asked, timeout)
+    }
+
+    /// Turns an answer into a result for openraft, and logs when the member stops or begins to answer.
+    fn conclude<A>(
+        &mut self,
+        method: Method,
+        asked: Result<Envelope<Answer<A>>, NoAnswer>,
+        timeout: Duration,
+    ) -> Result<A, RPCError<GroupTypes>> {
         let answer = asked.and_then(|reply| self.check_directory(reply));
         let answered_before = std::mem::replace(&mut self.answers, answer.is_ok());
         match answer {
@@ -251,66 +316,5 @@ impl PeerClient {
                 })
             }
         }
-    }
-}
-
-impl RaftNetworkFactory<GroupTypes> for PeerClients {
-    type Network = PeerClient;
-
-    async fn new_client(&mut self, target: u64, node: &MemberNode) -> PeerClient {
-        self.client(target, &node.address)
-    }
-}
-
-/// openraft waits as long as these calls take, so each has a timeout of its own.
-impl RaftNetworkV2<GroupTypes> for PeerClient {
-    type SnapshotData = Vec<u8>;
-
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<GroupTypes>,
-        _: RPCOption,
-    ) -> Result<AppendResult<GroupTypes>, RPCError<GroupTypes>> {
-        let timeout = if request.entries.is_empty() { HEARTBEAT_TIMEOUT } else { ENTRIES_TIMEOUT };
-        let (previous, last) = (request.prev_log_id, request.last_log_id());
-        let reply: AppendReply = self.call(Method::AppendEntries, request, timeout).await?;
-        self.note_lost_entries(reply, previous, last);
-        let unfit = || Unreachable::from_string(format!("the answer {reply:?} does not fit the entries")).into();
-        reply.result(previous, last).ok_or_else(unfit)
-    }
-
-    /// After a failure, openraft calls this again, and the snapshot is sent from its beginning.
-    async fn full_snapshot(
-        &mut self,
-        vote: Vote,
-        snapshot: Snapshot,
-        cancelled: impl Future<Output = ReplicationClosed> + Send + 'static,
-        _: RPCOption,
-    ) -> Result<SnapshotResponse<GroupTypes>, StreamingError<GroupTypes>> {
-        let send = async {
-            for chunk in chunks(vote, snapshot) {
-                let theirs: Vote = self.call(Method::InstallSnapshot, chunk, CHUNK_TIMEOUT).await?;
-                if theirs > vote {
-                    return Ok(SnapshotResponse { vote: theirs });
-                }
-            }
-            Ok(SnapshotResponse { vote })
-        };
-        tokio::select! {
-            sent = send => sent,
-            closed = cancelled => Err(closed.into()),
-        }
-    }
-
-    async fn vote(
-        &mut self,
-        request: VoteRequest<GroupTypes>,
-        _: RPCOption,
-    ) -> Result<VoteResponse<GroupTypes>, RPCError<GroupTypes>> {
-        self.call(Method::Vote, Candidacy { vote: request.vote, last_log: request.last_log_id }, VOTE_TIMEOUT).await
-    }
-
-    fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(RETRY_PAUSE)))
     }
 }

@@ -8,7 +8,8 @@ use super::log_store::LogStore;
 use super::member_list::{MemberList, MemberNode};
 use super::message_checks::{Known, commit_within};
 use super::messages::{
-    Answer, AppendReply, Candidacy, Declined, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply, SnapshotChunk,
+    ANY_MEMBER, Answer, AppendReply, Candidacy, Declined, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply,
+    SnapshotChunk,
 };
 use super::peer_client::REMOVED;
 use super::pre_vote::PreVoteState;
@@ -19,6 +20,8 @@ use crate::identity::{DirectoryId, Identity, MemberId};
 use crate::raft::timing::BLOCKED_AFTER;
 use daemon::gate::Principal;
 use daemon::health::Health;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
@@ -27,13 +30,19 @@ use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex, watch};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 use types::{Caller, ClusterId, ProtocolLevel};
 use wire::MemberRole;
 use wire::connection::check_address;
 use wire::convert::cluster_from_wire;
-use wire::v1::RaftBody;
 use wire::v1::raft_server::Raft as RaftMethods;
+use wire::v1::{LeaderVoucherRequest, RaftBody};
+
+/// How many messages of a stream may wait for the disk together.
+const STORING_MAX: usize = 64;
+
+/// Entries that have passed the checks, and where to send the answer.
+type Checked = (Envelope<()>, AppendEntriesRequest<GroupTypes>);
 
 #[derive(Clone)]
 pub(crate) struct PeerService {
@@ -113,9 +122,7 @@ impl PeerService {
         self.raft.metrics().borrow_watched().membership_config.membership().get_node(&member).cloned()
     }
 
-    /// Decodes and checks a message whose answer counts in elections and commits.
-    fn open<T: DeserializeOwned>(&self, request: &Request<RaftBody>) -> Result<(Envelope<()>, T), Status> {
-        let body = request.get_ref();
+    fn check_takes_part(&self) -> Result<(), Status> {
         if !self.may_vote.load(Ordering::Acquire) {
             return Err(Status::unavailable("this member is still asking the others whether it may take part"));
         }
@@ -123,6 +130,13 @@ impl PeerService {
         if let Some(why) = self.health.disabling() {
             return Err(Status::unavailable(why));
         }
+        Ok(())
+    }
+
+    /// Decodes and checks a message whose answer counts in elections and commits.
+    fn open<T: DeserializeOwned>(&self, request: &Request<RaftBody>) -> Result<(Envelope<()>, T), Status> {
+        self.check_takes_part()?;
+        let body = request.get_ref();
         let (envelope, content) = Envelope::from_wire(body).map_err(|error| malformed(&error))?.split();
         check_caller(request, envelope.from)?;
         self.check(body, &envelope)?;
@@ -142,6 +156,27 @@ impl PeerService {
         let state = self.raft.with_raft_state(|state| (*state.vote_ref(), state.local_committed().copied())).await;
         let (vote, committed) = state.map_err(stopped)?;
         Ok(Known { vote, committed, last_log: self.log.last_id() })
+    }
+
+    async fn check_entries(&self, request: Request<RaftBody>) -> Result<Checked, Status> {
+        let (envelope, mut content): (_, AppendEntriesRequest<GroupTypes>) = self.open(&request)?;
+        let mut known = std::pin::pin!(self.known());
+        let known = match tokio::time::timeout(BLOCKED_AFTER, &mut known).await {
+            Ok(known) => known,
+            Err(_) => {
+                self.newer_leader.send_replace(Some((content.vote.leader_id.term, envelope.from)));
+                known.await
+            }
+        };
+        known?.check_append(envelope.from, &content).map_err(|error| refused(&error))?;
+        content.leader_commit = commit_within(&content, |index| self.log.id_at(index));
+        Ok((envelope, content))
+    }
+
+    async fn store_entries(&self, (envelope, content): Checked) -> Result<Response<RaftBody>, Status> {
+        let answer = self.raft.append_entries(content).await.map_err(stopped)?;
+        self.note_begun()?;
+        self.reply(&envelope, Answer::Ok(AppendReply::from(answer)))
     }
 
     /// Records durably that this member has a log, before others rely on it. If the log is lost later, the member
@@ -200,21 +235,38 @@ fn refused(why: &impl ToString) -> Status {
 
 #[tonic::async_trait]
 impl RaftMethods for PeerService {
+    type AppendStreamStream = BoxStream<'static, Result<RaftBody, Status>>;
+
     async fn append_entries(&self, request: Request<RaftBody>) -> Result<Response<RaftBody>, Status> {
-        let (envelope, mut content): (_, AppendEntriesRequest<GroupTypes>) = self.open(&request)?;
-        let mut known = std::pin::pin!(self.known());
-        let known = match tokio::time::timeout(BLOCKED_AFTER, &mut known).await {
-            Ok(known) => known,
-            Err(_) => {
-                self.newer_leader.send_replace(Some((content.vote.leader_id.term, envelope.from)));
-                known.await
-            }
-        };
-        known?.check_append(envelope.from, &content).map_err(|error| refused(&error))?;
-        content.leader_commit = commit_within(&content, |index| self.log.id_at(index));
-        let answer = self.raft.append_entries(content).await.map_err(stopped)?;
-        self.note_begun()?;
-        self.reply(&envelope, Answer::Ok(AppendReply::from(answer)))
+        self.store_entries(self.check_entries(request).await?).await
+    }
+
+    /// The messages are checked and handed to openraft in order. None waits until the one before is on disk.
+    async fn append_stream(
+        &self,
+        request: Request<Streaming<RaftBody>>,
+    ) -> Result<Response<Self::AppendStreamStream>, Status> {
+        let (_, extensions, messages) = request.into_parts();
+        let (service, mut role) = (Arc::new(self.clone()), self.raft.server_metrics());
+        // An open stream would hold up the end of the server.
+        let raft_stopped = async move { while role.changed().await.is_ok() {} };
+        let storing = messages.take_until(raft_stopped).then(move |message| {
+            let request = message.map(|body| Request::from_parts(Default::default(), extensions.clone(), body));
+            let service = service.clone();
+            let checking = async move { Ok::<_, Status>((service.check_entries(request?).await?, service)) };
+            checking.map(|checked| async {
+                let (checked, service) = checked?;
+                service.store_entries(checked).await.map(Response::into_inner)
+            })
+        });
+        Ok(Response::new(storing.buffered(STORING_MAX).boxed()))
+    }
+
+    async fn vouch(&self, _: Request<LeaderVoucherRequest>) -> Result<Response<RaftBody>, Status> {
+        self.check_takes_part()?;
+        let to_any =
+            Envelope { from: ANY_MEMBER, directory: self.identity.directory_id(), to: ANY_MEMBER, content: () };
+        self.reply(&to_any, self.known().await?.vote)
     }
 
     async fn pre_vote(&self, request: Request<RaftBody>) -> Result<Response<RaftBody>, Status> {

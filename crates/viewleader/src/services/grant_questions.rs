@@ -1,21 +1,32 @@
 //! P86 (exact fences), P89 (keys of leases): answers a storage node's questions about grants and leases, and has it delete the keys of
 //! leases that have ended.
 
-use crate::raft::Group;
+use crate::raft::{Group, Vouchers};
+use crate::rounds::SLOW_AFTER;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use types::{GrantAnswer, GrantQuestion, LeaseId, NodeId, PartitionId, View};
 use viewcore::Command;
 use viewcore::coordination::Request;
+use wire::v1;
 
 /// The most leftovers in one message.
 const LEFTOVERS_MAX: usize = 4096;
+/// How long after its last fenced write a distant node still hears of each new fencing token.
+const TOKEN_NEWS_FOR: Duration = Duration::from_secs(60);
 
 /// `None` if no majority confirms that this member leads.
-pub(super) async fn answer(group: &Group, question: &GrantQuestion) -> Option<GrantAnswer> {
+pub(super) async fn answer(
+    group: &Group,
+    vouchers: &Vouchers,
+    number: u64,
+    question: &GrantQuestion,
+) -> Option<GrantAnswer> {
     let places = group.lock_table().read().new_places(question);
     if places.is_empty() {
-        group.read_barrier().await.ok()?;
+        group.question_barrier(vouchers, number).await.ok()?;
     } else {
         // The commit confirms the leader, too.
         group.propose(Command::Coordinate(vec![Request::PlaceKeys(places)])).await.ok()?.ok()?;
@@ -32,6 +43,40 @@ pub(super) async fn note_keys_gone(group: &Group, mut places: BTreeSet<(LeaseId,
     });
     if !places.is_empty() {
         let _may_fail = group.propose(Command::Coordinate(vec![Request::KeysGone(Vec::from_iter(places))])).await;
+    }
+}
+
+/// Tells a distant node of new fencing tokens. A node asks before it admits a write with a token that it doesn't know, which would cost
+/// each holder's first write a round trip.
+pub(super) struct TokenNews {
+    changes: watch::Receiver<()>,
+    is_distant: bool,
+    last_fence_at: Option<Instant>,
+}
+
+impl TokenNews {
+    pub(super) fn new(group: &Group) -> TokenNews {
+        TokenNews { changes: group.lock_table().watch_tokens(), is_distant: false, last_fence_at: None }
+    }
+
+    pub(super) fn on_heartbeat(&mut self, heartbeat: &v1::Heartbeat) {
+        self.is_distant = Duration::from_micros(heartbeat.round_trip_us.into()) > SLOW_AFTER;
+    }
+
+    pub(super) fn on_question(&mut self, question: &GrantQuestion) {
+        if !question.tokens.is_empty() {
+            self.last_fence_at = Some(Instant::now());
+        }
+    }
+
+    /// Never resolves unless the node needs the news now.
+    pub(super) async fn next(&mut self, group: &Group) -> v1::FencingTokens {
+        let is_wanted = self.is_distant && self.last_fence_at.is_some_and(|at| at.elapsed() < TOKEN_NEWS_FOR);
+        if !is_wanted || self.changes.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+        let table = group.lock_table().read();
+        v1::FencingTokens { retired: table.locks().retired_tokens().0, issued: table.locks().tokens_issued().0 }
     }
 }
 

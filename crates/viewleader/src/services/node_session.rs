@@ -7,7 +7,7 @@
 //! node sends is checked before it is used. An invalid message ends the session with one line that says why.
 
 use super::activation_batcher::ActivationBatcher;
-use super::grant_questions::{self, Leftovers};
+use super::grant_questions::{self, Leftovers, TokenNews};
 use super::key_leases::KeyLeases;
 use super::node_messages::{self, existing};
 use super::trust_generations::TrustGenerations;
@@ -15,7 +15,7 @@ use super::{LeadersService, propose_command, unexpected, view_update};
 use crate::certificates::{self, Holder, Issuance, Proof};
 use crate::leader_task::{LeaderHandle, LeaderInput, SessionNumber};
 use crate::old_peers::is_old_node;
-use crate::raft::{Group, MemberList};
+use crate::raft::{Group, MemberList, Vouchers};
 use daemon::gate::Principal;
 use daemon::{AgreedClock, KnownMarks};
 use futures::future::BoxFuture;
@@ -284,6 +284,8 @@ impl LeadersService {
         let session = Session {
             key_leases: KeyLeases::default(),
             leftovers: Leftovers::new(&self.group),
+            token_news: TokenNews::new(&self.group),
+            vouchers: Vouchers::default(),
             node,
             incarnation,
             marks: self.marks.clone(),
@@ -342,6 +344,8 @@ async fn check_last_start_has_ended(leader: &LeaderHandle, node: NodeId, new: &R
 struct Session {
     key_leases: KeyLeases,
     leftovers: Leftovers,
+    token_news: TokenNews,
+    vouchers: Vouchers,
     node: NodeId,
     incarnation: Incarnation,
     marks: KnownMarks,
@@ -396,6 +400,7 @@ impl Session {
                     Err(_) => Err(End::Gone),
                 },
                 Ok(()) = self.leftovers.changes.changed() => self.send_leftovers().await,
+                tokens = self.token_news.next(&self.group) => self.send(ToNode::FencingTokens(tokens)).await,
                 issued = self.issuance.next() => self.send(ToNode::Credentials(certificates::to_wire(&issued))).await,
                 Some(reply) = proposals.next(), if !proposals.is_empty() => match reply {
                     Some(reply) => self.send(reply).await,
@@ -465,6 +470,7 @@ impl Session {
             FromNode::Heartbeat(mut heartbeat) => {
                 self.generations.note(self.node, heartbeat.trust_generation, heartbeat.certificate_expires_s);
                 self.marks.note(self.node, LogMark { start: self.incarnation, position: heartbeat.synced });
+                self.token_news.on_heartbeat(&heartbeat);
                 let leases = std::mem::take(&mut heartbeat.leases).into_iter().map(LeaseId);
                 if let Some(ended) = self.key_leases.check(&self.group, leases).await {
                     self.send(ToNode::LeasesEnded(ended)).await?;
@@ -558,9 +564,15 @@ impl Session {
                 if self.state.borrow().level() < ProtocolLevel::V0_8 {
                     return Err(End::refused(ErrorCode::Invalid, "a question about grants needs protocol level 0.8"));
                 }
+                self.token_news.on_question(&question);
+                let vouchers = self.vouchers.clone();
                 return Ok(Some(Box::pin(async move {
-                    Some(ToNode::GrantAnswer(answer_to_wire(number, grant_questions::answer(&group, &question).await)))
+                    let answer = grant_questions::answer(&group, &vouchers, number, &question).await;
+                    Some(ToNode::GrantAnswer(answer_to_wire(number, answer)))
                 })));
+            }
+            FromNode::LeaderVoucher(v1::LeaderVoucher { question, body }) => {
+                self.group.note_voucher(&self.vouchers, question, &required(body, "the voucher")?);
             }
             FromNode::LeaseKeysGone(keys) => {
                 let group = self.group.clone();

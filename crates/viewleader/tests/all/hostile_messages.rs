@@ -28,7 +28,7 @@ async fn oversized_requests_do_not_reach_the_log() {
         let acquire = v1::AcquireLock { name: name.clone(), client: "c".into(), claim: number, ..Default::default() };
         to.try_send(v1::CoordinationRequest { number, request: Some(Request::Acquire(acquire)) }).unwrap();
     }
-    let grant = v1::GrantLease { client: 1, counter: 1, ttl_ms: 5_000 };
+    let grant = v1::GrantLease { client: 1, counter: 1, ttl_ms: 5_000, ..Default::default() };
     let number = REQUESTS + 1;
     to.try_send(v1::CoordinationRequest { number, request: Some(Request::Grant(grant)) }).unwrap();
     let mut client = CoordinationClient::new(channel(&cluster.members[leader]));

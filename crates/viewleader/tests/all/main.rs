@@ -13,6 +13,7 @@ mod odd_clocks;
 mod old_peers;
 mod protocol_level;
 mod restarts;
+mod simulated_distances;
 mod simulated_elections;
 mod simulated_moves;
 mod simulated_network;

@@ -32,7 +32,7 @@ async fn ask(member: &Member, request: Request) -> Reply {
 }
 
 async fn grant(member: &Member, counter: u64, ttl_ms: u64) -> u64 {
-    match ask(member, Request::Grant(v1::GrantLease { client: 1, counter, ttl_ms })).await {
+    match ask(member, Request::Grant(v1::GrantLease { client: 1, counter, ttl_ms, ..Default::default() })).await {
         Reply::Granted(granted) => granted.lease,
         other => panic!("{other:?}"),
     }

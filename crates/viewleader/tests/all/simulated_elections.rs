@@ -82,7 +82,7 @@ fn members_that_start_together_elect_once() {
 }
 
 /// Waits until two members follow the third in its term. Returns that leader and the term.
-async fn agreed_leader() -> (usize, u64) {
+pub async fn agreed_leader() -> (usize, u64) {
     loop {
         let status = members().swap_remove(0).status(v1::StatusRequest {}).await;
         let members = status.map(|status| status.into_inner().members).unwrap_or_default();

@@ -323,7 +323,9 @@ async fn ask(request: Request) -> Vec<Reply> {
 /// Repeatedly takes a new lease, and takes and releases a lock on it.
 async fn hold_locks(granted: &Granted) {
     for counter in 1.. {
-        let replies = ask(Request::Grant(v1::GrantLease { client: CLIENT, counter, ttl_ms: LEASE_MS })).await;
+        let replies =
+            ask(Request::Grant(v1::GrantLease { client: CLIENT, counter, ttl_ms: LEASE_MS, ..Default::default() }))
+                .await;
         let [Reply::Granted(v1::LeaseGranted { lease, .. })] = replies[..] else { panic!("{replies:?}") };
         assert!(granted.leases.lock().unwrap().insert(lease), "lease {lease} was given twice");
         let (name, client) = ("lock".to_owned(), CLIENT.to_string());

@@ -78,6 +78,11 @@ fn acquire(name: &str, lease: u64) -> Request {
     })
 }
 
+fn grant_with(lock: &str) -> Request {
+    let lock = Some(v1::FreeLock { name: lock.into(), client: "c".into(), ..Default::default() });
+    Request::Grant(v1::GrantLease { client: 2, counter: 1, ttl_ms: 60_000, lock, repeated: false })
+}
+
 /// Guards against users who end the leases of others, and with them keys and locks, or who learn the names of locks that they
 /// may not use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,7 +96,7 @@ async fn leases_and_locks_belong_to_their_users() {
     let mut counter = 0;
     let mut grant = || {
         counter += 1;
-        Request::Grant(v1::GrantLease { client: 1, counter, ttl_ms: 60_000 })
+        Request::Grant(v1::GrantLease { client: 1, counter, ttl_ms: 60_000, ..Default::default() })
     };
     let Reply::Granted(v1::LeaseGranted { lease, .. }) = ask(member, &bob, grant()).await else { panic!("no lease") };
     assert!(matches!(ask(member, &bob, acquire("bob/jobs", lease)).await, Reply::Held(_)));
@@ -104,6 +109,7 @@ async fn leases_and_locks_belong_to_their_users() {
         ("take a lock with a foreign lease", acquire("ann/x", lease)),
         ("give up a foreign claim", abandoned),
         ("release a lock", released),
+        ("take a lock with a new lease", grant_with("bob/other")),
         ("look at a lock", Request::ListLocks(v1::ListLocks { name: "bob/jobs".into() })),
         ("observe a lock", Request::Observe(v1::ObserveLock { name: "bob/jobs".into() })),
     ] {
@@ -132,6 +138,9 @@ async fn leases_and_locks_belong_to_their_users() {
     assert_eq!(kept.gone, [lease], "ann renews a foreign lease");
     let Reply::Kept(kept) = ask(member, &bob, renewal).await else { panic!("no answer") };
     assert!(kept.gone.is_empty());
+    let Reply::Granted(anns) = ask(member, &ann, grant_with("ann/x")).await else { panic!("no lease") };
+    let revocation = Request::Revoke(v1::RevokeLease { lease: anns.lease, with_progress: false });
+    assert!(is_denied(&ask(member, &bob, revocation).await));
     let ended = ask(member, &root, Request::Revoke(v1::RevokeLease { lease, with_progress: false })).await;
     assert!(matches!(ended, Reply::Revoked(v1::LeaseRevoked { was_alive: true, .. })), "{ended:?}");
 }

@@ -166,6 +166,7 @@ impl Stage {
                     locks::count_under_a_lock(process),
                     locks::register_and_leave(process),
                     locks::give_up_waiting(process),
+                    locks::lock_in_one_step(process),
                     locks::wait_with_one_lease(process),
                     locks::list(process),
                     keys::sign_up(process),

@@ -15,8 +15,10 @@ use client::{Coordination, HeldLock, Lease, LockRequest, LockStatus};
 use daemon::{Exit, Failure};
 use serde_json::json;
 use std::ffi::OsString;
+use std::hash::{BuildHasher, RandomState};
 use std::os::unix::ffi::OsStringExt;
 use std::time::{Duration, Instant};
+use types::LeaseId;
 
 /// The pause after the lock could not be observed.
 const OBSERVE_PAUSE: Duration = Duration::from_millis(500);
@@ -85,22 +87,25 @@ async fn hold(
 ) -> Result<Exit, Failure> {
     let mut locks = HeldLocks::inherited()?;
     let coordination = globals.coordination(&flags.cluster)?;
-    let mut wait = flags.wait.longest();
-    if let Some(client) = flags.client.as_ref().filter(|_| !command.is_empty()) {
-        let began = Instant::now();
-        wait_for_namesake(&coordination, name, client, wait).await?;
-        wait = wait.map(|wait| wait.saturating_sub(began.elapsed()));
-    }
-    let lease = coordination.grant(flags.ttl).await.map_err(to_failure)?;
-    // The lease makes the name unique, so that two runs never count as one client.
-    let client =
-        flags.client.clone().unwrap_or_else(|| format!("{}/{}/{}", hostname(), std::process::id(), lease.id()));
     let fenced_cluster = match command.is_empty() || globals.no_fence {
         true => None,
         false => Some(globals.connect(&flags.cluster).await?.view().cluster),
     };
-    let request = LockRequest { client, ends_with_lease: true, value, wait };
-    let outcome = match acquire(&coordination, name, &lease, request).await {
+    let client = flags.client.clone().unwrap_or_else(unique_name);
+    let mut request = LockRequest { client, ends_with_lease: true, value, wait: flags.wait.longest() };
+    let (lease, held) = coordination.grant_and_try_lock(name, flags.ttl, &request).await.map_err(to_failure)?;
+    let acquiring = async {
+        if let Some(held) = held {
+            return Ok(held);
+        }
+        if flags.client.is_some() && !command.is_empty() {
+            let began = Instant::now();
+            wait_for_namesake(&coordination, name, &request.client, lease.id(), request.wait).await?;
+            request.wait = request.wait.map(|wait| wait.saturating_sub(began.elapsed()));
+        }
+        acquire(&coordination, name, &lease, request).await
+    };
+    let outcome = match acquiring.await {
         Ok(held) if command.is_empty() => stay_elected(globals.output, &coordination, &held, &lease).await,
         Ok(held) => {
             waiting::end();
@@ -156,10 +161,12 @@ async fn wait_for_namesake(
     coordination: &Coordination,
     name: &str,
     client: &str,
+    own: LeaseId,
     longest: Option<Duration>,
 ) -> Result<(), Failure> {
-    let is_other =
-        |holder: Option<&LockStatus>| holder.is_none_or(|lock| lock.client != client || lock.lease.is_none());
+    let is_other = |holder: Option<&LockStatus>| {
+        holder.is_none_or(|lock| lock.client != client || lock.lease.is_none_or(|it| it == own))
+    };
     if is_other(coordination.lock_status(name).await.map_err(to_failure)?.as_ref()) {
         return Ok(());
     }
@@ -176,6 +183,11 @@ async fn wait_for_holder(
     let mut observer = coordination.observe(name).await?;
     while !is_wanted(observer.next().await?.as_ref()) {}
     Ok(())
+}
+
+/// Before protocol level 0.8, two runs with one name would count as one client. Containers may share a host name and a process ID.
+fn unique_name() -> String {
+    format!("{}/{}/{:08x}", hostname(), std::process::id(), RandomState::new().hash_one(()) >> 32)
 }
 
 fn hostname() -> String {

@@ -70,14 +70,20 @@ pub(crate) struct ObserveFlags {
 
 pub(crate) async fn lock_get(globals: &GlobalFlags, flags: LockGetFlags) -> Result<Exit, Failure> {
     let coordination = globals.coordination(&flags.cluster)?;
-    let mut lease = coordination.grant(flags.ttl.unwrap_or(WAITING_TTL)).await.map_err(to_failure)?;
     let request = LockRequest {
         client: flags.client,
         ends_with_lease: flags.ttl.is_some(),
         value: Default::default(),
         wait: flags.wait.longest(),
     };
-    let held = match acquire(&coordination, &flags.name, &lease, request).await {
+    let ttl = flags.ttl.unwrap_or(WAITING_TTL);
+    let (mut lease, at_once) = coordination.grant_and_try_lock(&flags.name, ttl, &request).await.map_err(to_failure)?;
+    let has_waited = at_once.is_none();
+    let acquired = match at_once {
+        Some(held) => Ok(held),
+        None => acquire(&coordination, &flags.name, &lease, request).await,
+    };
+    let held = match acquired {
         Ok(held) => held,
         Err(failure) => {
             revoke(lease).await;
@@ -86,8 +92,10 @@ pub(crate) async fn lock_get(globals: &GlobalFlags, flags: LockGetFlags) -> Resu
     };
     let id = lease.id();
     if flags.ttl.is_some() {
-        // The TTL counts from when the lock is held.
-        coordination.keep_alive(id).await.map_err(to_failure)?;
+        if has_waited {
+            // The TTL counts from when the lock is held.
+            coordination.keep_alive(id).await.map_err(to_failure)?;
+        }
         lease.detach();
     } else {
         revoke(lease).await;

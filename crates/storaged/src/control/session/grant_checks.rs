@@ -47,6 +47,8 @@ pub(crate) async fn run(reports: Arc<Reports>, shards: Shards) {
         while let Some((number, question)) = questions.next_question(now_ms) {
             if !try_send(Up::GrantQuestion(question_to_wire(number, question))) {
                 failed.extend(questions.on_failure(number));
+            } else if questions.is_slow() {
+                reports.grants.wants_vouchers.send_replace(number);
             }
         }
         if !keys_gone.is_empty() {

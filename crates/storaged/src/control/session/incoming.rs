@@ -88,13 +88,10 @@ impl Session {
                 let low = reply.low_space.into_iter().map(NodeId).collect();
                 self.disk_space
                     .send_if_modified(|space| std::mem::replace(&mut space.low_elsewhere, low) != space.low_elsewhere);
-                let (retired, newest) = (FencingToken(reply.tokens_retired), FencingToken(reply.tokens_issued));
-                self.first_numbers.learn(FirstNumbers { tokens_retired: retired.0, ..FirstNumbers::default() }).await;
-                if self.fencing_tokens.learn(retired, newest, reply.token_answer) {
-                    self.emit(ViewleaderEvent::FencingTokensIssued).await?;
-                }
-                Ok(())
+                let tokens = v1::FencingTokens { retired: reply.tokens_retired, issued: reply.tokens_issued };
+                self.learn_tokens(tokens, reply.token_answer).await
             }
+            Down::FencingTokens(tokens) => self.learn_tokens(tokens, 0).await,
             Down::Credentials(credentials) => {
                 let replaced = self.certificate.replace(credentials);
                 replaced.map_err(|why| SessionEnd::Broken(format!("unusable credentials: {why}")))
@@ -104,6 +101,15 @@ impl Session {
             Down::NotLeader(not_leader) => Err(self.on_not_leader(&not_leader, address)),
             Down::Registered(_) | Down::KeptOut(_) => Err(SessionEnd::Broken("a second registration".to_owned())),
         }
+    }
+
+    /// The tokens answer the node's questions up to `answered`.
+    async fn learn_tokens(&mut self, tokens: v1::FencingTokens, answered: u64) -> Result<(), SessionEnd> {
+        self.first_numbers.learn(FirstNumbers { tokens_retired: tokens.retired, ..FirstNumbers::default() }).await;
+        if self.fencing_tokens.learn(FencingToken(tokens.retired), FencingToken(tokens.issued), answered) {
+            self.emit(ViewleaderEvent::FencingTokensIssued).await?;
+        }
+        Ok(())
     }
 
     pub(super) fn on_not_leader(&mut self, not_leader: &v1::NotLeader, address: &str) -> SessionEnd {

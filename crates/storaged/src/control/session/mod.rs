@@ -8,7 +8,7 @@
 //! - [`registration`] opens a session.
 //! - [`heartbeats`] keeps it going, and sends the node's reports.
 //! - [`incoming`] acts on what the viewleader sends.
-//! - [`grant_checks`] asks it whether locks and leases still last.
+//! - [`grant_checks`] asks it whether locks and leases still last, and [`vouchers`] speeds up its answers.
 //! - [`stream`] sends and receives single messages.
 
 pub(crate) mod grant_checks;
@@ -16,6 +16,7 @@ mod heartbeats;
 mod incoming;
 mod registration;
 mod stream;
+mod vouchers;
 
 use crate::basics::identity::Identity;
 use crate::basics::node_metrics;
@@ -146,6 +147,7 @@ impl Session {
         self.session_state.set_has_session(true);
         self.reports.send_again();
         self.reports.grants.push(GrantInput::Session(Some(up.clone())));
+        let _vouchers = self.fetch_vouchers(address, &up);
         let ended = self.talk(address, &up, &mut down).await;
         self.reports.grants.push(GrantInput::Session(None));
         ended

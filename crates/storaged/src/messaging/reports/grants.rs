@@ -3,7 +3,7 @@
 //! A partition has one open check at a time, and reports only leases that the leader has named. That bounds the memory.
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use types::{AttemptId, GrantAnswer, GrantQuestion, LeaseId, PartitionId};
 use wire::v1;
 
@@ -22,6 +22,8 @@ pub(crate) enum GrantInput {
 pub(crate) struct GrantInbox {
     inputs: Mutex<Vec<GrantInput>>,
     arrived: Notify,
+    /// The number of the last question that was sent while answers were slow.
+    pub(crate) wants_vouchers: watch::Sender<u64>,
 }
 
 impl GrantInbox {

@@ -1,7 +1,8 @@
 //! Clients' requests, checked against the limits and translated.
 
+use super::new_leases::NewLease;
 use types::{FencingToken, LeaseId, RequestId};
-use viewcore::coordination::{Claim, Refusal, Request, check_lock_name};
+use viewcore::coordination::{Claim, FreeLock, Refusal, Request, check_lock_name};
 use wire::convert::{Malformed, required};
 use wire::v1;
 use wire::v1::coordination_request::Request as Wire;
@@ -12,6 +13,7 @@ const RENEWED_MAX: usize = 10_000;
 pub(super) enum ClientRequest {
     /// A change that the group has to commit.
     Change(Request),
+    Grant(NewLease),
     /// End a lease, and wait until its keys are gone. `with_progress` asks for an answer before that wait.
     Revoke {
         lease: LeaseId,
@@ -33,6 +35,7 @@ impl ClientRequest {
     pub(super) fn check(&self) -> Result<(), Refusal> {
         match self {
             ClientRequest::Change(request) => request.check(),
+            ClientRequest::Grant(lease) => lease.to_request().check(),
             ClientRequest::Observe(name) => check_lock_name(name),
             _ => Ok(()),
         }
@@ -44,9 +47,12 @@ impl TryFrom<v1::CoordinationRequest> for ClientRequest {
 
     fn try_from(message: v1::CoordinationRequest) -> Result<ClientRequest, Malformed> {
         Ok(match required(message.request, "the request")? {
-            Wire::Grant(grant) => ClientRequest::Change(Request::Grant {
+            Wire::Grant(grant) => ClientRequest::Grant(NewLease {
                 request: RequestId { client: grant.client, counter: grant.counter },
                 ttl_ms: grant.ttl_ms,
+                owner: None,
+                lock: grant.lock.map(|v1::FreeLock { name, client, value }| FreeLock { name, client, value }),
+                is_repeated: grant.repeated,
             }),
             Wire::Keep(keep) if keep.leases.len() > RENEWED_MAX => {
                 let count = keep.leases.len();

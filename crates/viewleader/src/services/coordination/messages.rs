@@ -13,7 +13,10 @@ const WAITING_NAMED_MAX: usize = 100;
 
 pub(super) fn done(done: &Done) -> Reply {
     match *done {
-        Done::Granted { lease, ttl_ms } => Reply::Granted(v1::LeaseGranted { lease: lease.0, ttl_ms }),
+        Done::Granted { lease, ttl_ms } => Reply::Granted(v1::LeaseGranted { lease: lease.0, ttl_ms, token: 0 }),
+        Done::GrantedWithLock { lease, ttl_ms, token } => {
+            Reply::Granted(v1::LeaseGranted { lease: lease.0, ttl_ms, token: token.0 })
+        }
         Done::Revoked(was_alive) => Reply::Revoked(v1::LeaseRevoked { was_alive, keys_remain: false }),
         Done::Held(token) => Reply::Held(v1::LockHeld { token: token.0 }),
         Done::Queued { ahead } => Reply::Queued(v1::LockQueued { ahead: u32::try_from(ahead).unwrap_or(u32::MAX) }),

@@ -13,6 +13,7 @@
 
 mod client_request;
 mod messages;
+mod new_leases;
 mod permissions;
 mod request_batcher;
 
@@ -24,6 +25,7 @@ use daemon::gate::Principal;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use messages::{holder, lease_info, lock_info, refused};
+use new_leases::{NewLease, RepeatedGrants};
 use request_batcher::RequestBatcher;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -65,13 +67,15 @@ type Out = mpsc::Sender<Result<v1::CoordinationReply, Status>>;
 pub(crate) struct CoordinationService {
     leaders: LeadersService,
     requests: RequestBatcher,
+    repeated_grants: RepeatedGrants,
     /// Each open request holds a clone, so the reference count tells how many there are.
     open: Arc<()>,
 }
 
 impl CoordinationService {
     pub(crate) fn new(leaders: LeadersService) -> CoordinationService {
-        CoordinationService { requests: RequestBatcher::start(leaders.group.clone()), leaders, open: Arc::default() }
+        let requests = RequestBatcher::start(leaders.group.clone());
+        CoordinationService { requests, repeated_grants: RepeatedGrants::default(), leaders, open: Arc::default() }
     }
 
     /// Why a stream with this many open requests can't have another one.
@@ -94,6 +98,7 @@ impl CoordinationService {
             group: self.leaders.group.clone(),
             lease_expiry: leader.lease_expiry.clone(),
             requests: self.requests.clone(),
+            repeated_grants: self.repeated_grants.clone(),
             principal: principal.clone(),
             out: out.clone(),
         };
@@ -199,6 +204,7 @@ struct ClientStream {
     group: Group,
     lease_expiry: LeaseExpiry,
     requests: RequestBatcher,
+    repeated_grants: RepeatedGrants,
     principal: Principal,
     out: Out,
 }
@@ -223,6 +229,7 @@ impl ClientStream {
             }
             ClientRequest::Change(coordination::Request::RetireTokens(through)) => self.retire_tokens(through).await,
             ClientRequest::Change(request) => self.change(request).await,
+            ClientRequest::Grant(lease) => self.grant(lease).await,
             ClientRequest::Revoke { lease, with_progress } => self.revoke(number, lease, with_progress).await,
             ClientRequest::KeepAlive(leases) => self.keep_alive(leases).await.unwrap_or_else(|reply| reply),
             ClientRequest::ListLeases(lease) => self.list_leases(number, lease).await,
@@ -253,6 +260,14 @@ impl ClientStream {
         };
         let (own, _) = self.own_leases(vec![lease]).await?;
         if own.is_empty() { Err(outcome.as_ref().map_or_else(refused, messages::done)) } else { Ok(()) }
+    }
+
+    async fn grant(&self, mut lease: NewLease) -> Reply {
+        // P83 (protocol level), P111 (a lease with its lock).
+        if self.repeated_grants.note(&lease) || self.group.state().borrow().level() < ProtocolLevel::V0_8 {
+            lease.lock = None;
+        }
+        self.change(lease.to_request()).await
     }
 
     async fn keep_alive(&self, leases: Vec<LeaseId>) -> Result<Reply, Reply> {

@@ -20,7 +20,7 @@ const ANONYMOUS_LEASES_MAX: usize = 16;
 /// Checks that the principal may make the request. A request for a new lease gets the principal as the lease's owner.
 pub(super) fn permitted(
     principal: &mut Principal,
-    request: ClientRequest,
+    mut request: ClientRequest,
     table: &LockTable,
 ) -> Result<ClientRequest, Denied> {
     if principal.is_unlimited() {
@@ -29,13 +29,13 @@ pub(super) fn permitted(
     let use_lease = |principal: &mut Principal, lease: LeaseId| {
         principal.check(&Action::UseLease { owner: table.read().leases().owner(lease) })
     };
-    match &request {
-        ClientRequest::Change(Request::Grant { request, ttl_ms }) => {
+    match &mut request {
+        ClientRequest::Grant(lease) => {
             principal.check(&Action::CreateLease)?;
-            if let Some(owner) = principal.owner() {
-                let (request, ttl_ms) = (*request, *ttl_ms);
-                return Ok(ClientRequest::Change(Request::GrantTo { owner, request, ttl_ms }));
+            if let Some(lock) = lease.lock.as_ref().filter(|lock| !may_restore(principal, &lock.name)) {
+                principal.check(&Action::UseLock(&lock.name))?;
             }
+            lease.owner = principal.owner();
         }
         ClientRequest::Revoke { lease, .. } | ClientRequest::ListLeases(Some(lease)) => {
             use_lease(principal, *lease)?;
@@ -58,7 +58,9 @@ pub(super) fn permitted(
             Request::RetireTokens(_)
             | Request::RetireLeases(_)
             | Request::SkipNumbers(_)
+            | Request::Grant { .. }
             | Request::GrantTo { .. }
+            | Request::GrantWithLock { .. }
             | Request::KeepAlive(_)
             | Request::Revoke(_)
             | Request::AcquireByName { .. }

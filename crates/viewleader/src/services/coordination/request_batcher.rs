@@ -1,10 +1,12 @@
 //! Commits many clients' requests together.
 //!
 //! Requests that arrive at the same time become one command, so they need only one fsync. Renewals of leases are not
-//! urgent. They wait for a moment, so that one command can renew many leases.
+//! urgent. They wait for a moment, so that one command can renew many leases. A slow commit doesn't hold up the next
+//! one: see [`Rounds`].
 
 use super::super::{propose, unexpected};
 use crate::raft::Group;
+use crate::rounds::Rounds;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -27,6 +29,7 @@ const RENEWED_MAX: usize = 65_536;
 const PROPOSE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 type Answer<T> = oneshot::Sender<Result<T, v1::Error>>;
+type Renewal = (Vec<LeaseId>, Answer<Vec<LeaseId>>);
 
 enum Waiting {
     Change(Request, Answer<Outcome>),
@@ -75,7 +78,9 @@ async fn run(group: Group, mut queue: mpsc::Receiver<Waiting>) {
     let mut changes = Vec::new();
     let mut renewals = Vec::new();
     let mut renew_at = Instant::now();
+    let mut commits = Rounds::default();
     loop {
+        commits.ready().await;
         tokio::select! {
             count = queue.recv_many(&mut arrived, BATCH_MAX) => if count == 0 { return },
             () = sleep_until(renew_at), if !renewals.is_empty() => {}
@@ -92,19 +97,17 @@ async fn run(group: Group, mut queue: mpsc::Receiver<Waiting>) {
             }
         }
         if !changes.is_empty() || Instant::now() >= renew_at {
-            commit(&group, &mut changes, &mut renewals).await;
+            let (renewals, renewed) = take_renewals(&mut renewals);
+            commits.begin(commit(group.clone(), std::mem::take(&mut changes), renewals, renewed));
         }
     }
 }
 
-async fn commit(
-    group: &Group,
-    changes: &mut Vec<(Request, Answer<Outcome>)>,
-    renewals: &mut Vec<(Vec<LeaseId>, Answer<Vec<LeaseId>>)>,
-) {
+/// Takes the renewals for one command. Also returns all their leases, each as not renewed yet.
+fn take_renewals(renewals: &mut Vec<Renewal>) -> (Vec<Renewal>, BTreeMap<LeaseId, bool>) {
     // Renewals whose clients have disconnected are dropped.
     renewals.retain(|(_, answer)| !answer.is_closed());
-    let mut renewed: BTreeMap<LeaseId, bool> = BTreeMap::new();
+    let mut renewed = BTreeMap::new();
     let mut taken = 0;
     for (leases, _) in renewals.iter() {
         if renewed.len() >= RENEWED_MAX {
@@ -113,9 +116,18 @@ async fn commit(
         renewed.extend(leases.iter().map(|lease| (*lease, false)));
         taken += 1;
     }
-    let (requests, answers): (Vec<_>, Vec<_>) = changes.drain(..).unzip();
+    (renewals.drain(..taken).collect(), renewed)
+}
+
+async fn commit(
+    group: Group,
+    changes: Vec<(Request, Answer<Outcome>)>,
+    renewals: Vec<Renewal>,
+    mut renewed: BTreeMap<LeaseId, bool>,
+) {
+    let (requests, answers): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
     let requests = requests.into_iter().chain([Request::KeepAlive(renewed.keys().copied().collect())]).collect();
-    let outcomes = match propose(group, Command::Coordinate(requests), PROPOSE_WAIT_MAX).await {
+    let outcomes = match propose(&group, Command::Coordinate(requests), PROPOSE_WAIT_MAX).await {
         Ok(Done::Coordinated(outcomes)) => Ok(outcomes),
         Ok(other) => Err(unexpected(&other)),
         Err(error) => Err(error),
@@ -125,7 +137,7 @@ async fn commit(
         Ok(outcomes) => outcomes.into_iter(),
         Err(why) => {
             answers.into_iter().for_each(|answer| drop(answer.send(Err(why.clone()))));
-            renewals.drain(..taken).for_each(|(_, answer)| drop(answer.send(Err(why.clone()))));
+            renewals.into_iter().for_each(|(_, answer)| drop(answer.send(Err(why.clone()))));
             return;
         }
     };
@@ -135,7 +147,7 @@ async fn commit(
     if let Some(Ok(coordination::Done::KeptAlive(alive))) = outcomes.next() {
         renewed.values_mut().zip(alive).for_each(|(renewed, alive)| *renewed = alive);
     }
-    for (leases, answer) in renewals.drain(..taken) {
+    for (leases, answer) in renewals {
         let gone = leases.into_iter().filter(|lease| renewed.get(lease) == Some(&false)).collect();
         drop(answer.send(Ok(gone)));
     }

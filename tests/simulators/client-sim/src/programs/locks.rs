@@ -17,7 +17,12 @@ const LONG_TTL: Duration = Duration::from_secs(600);
 impl Process {
     /// A call of `lock` that has a limit on its wait.
     async fn lock(&self, name: &str, lease: &Lease, wait: Duration) -> Result<HeldLock, Error> {
-        let locking = self.coordination.lock(name, lease, self.claim(Some(wait)));
+        self.lock_as(name, lease, self.claim(Some(wait))).await
+    }
+
+    async fn lock_as(&self, name: &str, lease: &Lease, request: LockRequest) -> Result<HeldLock, Error> {
+        let wait = request.wait.unwrap_or_default();
+        let locking = self.coordination.lock(name, lease, request);
         let outcome = self.world.in_time(&format!("locking {name}"), TIMEOUT.max(wait) + TIMEOUT, locking).await;
         outcome.unwrap_or_else(|| Err(Error::CoordinationUnknown { message: "it was cancelled".to_owned() }))
     }
@@ -74,9 +79,14 @@ pub(crate) async fn count_under_a_lock(process: &Process) {
 
 async fn count_once(process: &Process) -> Option<()> {
     let Process { world, client, coordination, ledger, .. } = process;
-    let lease = Arc::new(process.call("a grant", coordination.grant(world.between_ms(1000, 2000))).await?);
+    let (ttl, request) = (world.between_ms(1000, 2000), process.claim(Some(ms(3000))));
+    let (lease, held) = process.call("a grant", coordination.grant_and_try_lock("counter", ttl, &request)).await?;
+    let lease = Arc::new(lease);
     process.compare_clocks(&lease).await;
-    let held = process.lock("counter", &lease, ms(3000)).await.ok()?;
+    let held = match held {
+        Some(held) => held,
+        None => process.lock_as("counter", &lease, request).await.ok()?,
+    };
     ledger.counter.lock().holders.push(Arc::downgrade(&lease));
     let fence = Fence::new(held.name, held.token);
     let work = async {
@@ -171,6 +181,30 @@ pub(crate) async fn give_up_waiting(process: &Process) -> Option<()> {
     Some(())
 }
 
+/// P111 (a lease with its lock): takes a lock of its own again and again, each time with a new lease, and cancels some of the calls. No
+/// lease that it has dropped or never got may keep the lock.
+pub(crate) async fn lock_in_one_step(process: &Process) -> Option<()> {
+    let Process { world, coordination, host, .. } = process;
+    let name = format!("one step/{host}");
+    while process.goes_on() {
+        let request = process.claim(None);
+        let locking = coordination.grant_and_try_lock(&name, LONG_TTL, &request);
+        match timeout(world.between_ms(0, world.pick(&[5, 200, 2000])), locking).await {
+            Ok(Ok((_lease, Some(_)))) => world.count("locks in one step"),
+            Ok(Ok((_lease, None))) => {}
+            Ok(Err(error)) => process.failed("progress", &format!("locking {name}: {error}")),
+            Err(_) => world.count("cancelled grants"),
+        }
+        world.pause(0, 800).await;
+    }
+    sleep(ms(3000)).await;
+    if let Some(status) = process.call("a lock's state", coordination.lock_status(&name)).await? {
+        // A revocation in the background is given up after the timeout, so an outage excuses this.
+        process.failed("nothing left behind", &format!("{name} is still held with {:?}", status.lease));
+    }
+    Some(())
+}
+
 /// Waits for one lock, and meanwhile takes and releases others with the same lease.
 pub(crate) async fn wait_with_one_lease(process: &Process) -> Option<()> {
     let Process { world, coordination, host, .. } = process;
@@ -206,8 +240,8 @@ pub(crate) async fn hold_many(process: &Process, count: u64, fault: impl Future<
     let coordination = &process.coordination;
     let take = async |number: u64| {
         let name = format!("device/{number}");
-        let lease = process.call("a grant", coordination.grant(SAFE_TTL)).await?;
-        process.call("a free lock", coordination.lock(&name, &lease, process.claim(None))).await?;
+        let locking = coordination.lock_with_lease(&name, SAFE_TTL, process.claim(None));
+        let (lease, _) = process.call("a free lock", locking).await?;
         let mut observer = coordination.observe(&name).await.ok()?;
         process.call("an observer", observer.next()).await?;
         process.world.count("locks in crowds");

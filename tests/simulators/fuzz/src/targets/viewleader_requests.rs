@@ -56,8 +56,9 @@ fn seeds() -> Vec<Vec<u8>> {
         value: "value".into(),
         ..Default::default()
     };
+    let lock = v1::FreeLock { name: "jobs".into(), client: "bob".into(), value: "value".into() };
     let from_clients = [
-        Request::Grant(v1::GrantLease { client: 1, counter: 2, ttl_ms: 5_000 }),
+        Request::Grant(v1::GrantLease { client: 1, counter: 2, ttl_ms: 5_000, lock: Some(lock), repeated: false }),
         Request::Keep(v1::KeepLeases { leases: vec![1, 2] }),
         Request::Acquire(acquire),
         Request::Observe(v1::ObserveLock { name: "jobs".into() }),
