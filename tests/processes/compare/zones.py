@@ -22,6 +22,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from fnmatch import fnmatch
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -35,6 +36,8 @@ ROUND_TRIPS_MS = (2, 20)
 CLIENTS = 16
 KEYS = 1000
 VALUE_BYTES = 256
+# Enough for primaries in all zones, and quickly written over a long round trip.
+COUNTED_KEYS = 128
 ATTEMPTS = 3
 WAIT_MAX_S = 60
 POLL_INTERVAL_S = 0.05
@@ -71,10 +74,27 @@ LOADS = (
 
 
 @dataclass(frozen=True)
+class Count:
+    """An operation whose round trips are counted, in each zone in turn."""
+
+    way: str
+    operation: str
+    clients: int
+
+    def __str__(self) -> str:
+        return f"{self.way}/{self.operation}/{self.clients}"
+
+
+OPERATIONS = ("get", "put", "compare-and-set", "tag-list", "read", "list", "tag-transfer", "transfer", "lock")
+WAYS = {"library": OPERATIONS, "http": OPERATIONS[:2], "redis": OPERATIONS[:2], "front": OPERATIONS, "etcd": OPERATIONS}
+COUNTS = tuple(Count(way, operation, clients) for way, operations in WAYS.items() for operation in operations for clients in (1, CLIENTS))
+
+
+@dataclass(frozen=True)
 class Result:
     per_second: float
     # One for each zone with clients.
-    p50_ms: list[float]
+    latencies_ms: list[dict[str, float]]
     probe_ms: float
     relay_cores: float
 
@@ -264,7 +284,7 @@ def post(address: str, path: str, request: dict[str, str]) -> Any:
 
 
 class Ringleader:
-    """A viewleader and a storage node in each zone, and two fronts. The "leader" is the primary of their namespace."""
+    """A viewleader and a storage node in each zone, and two or three fronts. The "leader" is the primary of their namespace."""
 
     name = "Ringleader"
 
@@ -273,15 +293,18 @@ class Ringleader:
         listen = {(role, zone): network.free_address() for role in ("viewleader", "storaged") for zone in ZONES}
         public = {(role, zone): network.relay.listen(address, zone) for (role, zone), address in listen.items()}
         leaders = ",".join(public["viewleader", zone] for zone in ZONES)
+        self.ports = {(way, zone): network.free_address() for way in ("http", "redis") for zone in ZONES}
         for (role, zone), address in listen.items():
-            flags = ["--zone", zone, "--data-dir", f"{role}-{zone}", "--http", network.free_address()]
+            flags = ["--zone", zone, "--data-dir", f"{role}-{zone}"]
+            ports = ["--http", self.ports["http", zone], "--redis", self.ports["redis", zone]]
+            flags += ports if role == "storaged" else ["--http", network.free_address()]
             flags += ["--listen", address, "--advertise", public[role, zone], "--peers" if role == "viewleader" else "--leaders", leaders]
             network.serve(zone, [options.program, role, *flags])
         self.dhtctl = [options.program, "--leaders", leaders, "--output", "json"]
-        self.node_zones = {public["storaged", zone]: zone for zone in ZONES}
+        self.leaders, self.server_zones = leaders, {address: zone for (_, zone), address in public.items()}
         network.wait_for("a healthy cluster", self.is_settled)
         self.zones = places(self.leader())
-        self.fronts = {zone: network.free_address() for zone in self.zones}
+        self.fronts = {zone: network.free_address() for zone in (self.zones if options.trips else self.zones[:2])}
         for zone, front in self.fronts.items():
             network.serve(zone, [options.program, "etcd", "--leaders", leaders, "--listen", front])
         network.wait_for("the fronts", lambda: all(post(front, "kv/put", {"key": "AA=="})["header"] for front in self.fronts.values()))
@@ -293,11 +316,28 @@ class Ringleader:
 
     def leader(self) -> str:
         route = self.network.wait_for("a route", lambda: self.network.ask([*self.dhtctl, "route", "_etcd/{default}/head"])["replicas"])
-        return self.node_zones[route[0]["address"]]
+        return self.server_zones[route[0]["address"]]
+
+    def leader_for(self, way: str) -> str:
+        if way == "front":
+            return self.leader()
+
+        def find() -> str | None:
+            members = self.network.ask([*self.dhtctl, "status"])["leaders"]
+            return next((self.server_zones[member["address"]] for member in members if member["role"] == "leader"), None)
+
+        return self.network.wait_for("the leading viewleader", find)
+
+    def counted_clients(self, count: Count, zone: str) -> list[str]:
+        if count.way in ("http", "redis"):
+            store = "http" if count.way == "http" else "ringleader"
+            return load_program(self.options, [store, count.operation], self.ports[count.way, zone])
+        store, servers = ("etcd", self.fronts[zone]) if count.way == "front" else ("library", self.leaders)
+        return load_program(self.options, [store, "operation", "--operation", count.operation], servers)
 
     def clients(self, load: Load, zone: str) -> list[str]:
         if load.through_fronts:
-            return etcd_clients(self.options, load, self.fronts[zone])
+            return load_program(self.options, ["etcd", load.workload], self.fronts[zone])
         return [*self.dhtctl, "bench", load.workload]
 
 
@@ -316,8 +356,9 @@ class Etcd:
             flags += ["--listen-client-urls", f"http://{member}", "--advertise-client-urls", f"http://{member}"]
             flags += ["--listen-peer-urls", f"http://{listen[zone]}", "--initial-advertise-peer-urls", peers[zone]]
             network.serve(zone, ["etcd", *flags])
-        near, far = self.zones = places(self.leader())
-        self.endpoints = {near: self.members[near], far: network.relay.listen(self.members[near], near)}
+        self.zones = places(self.leader())
+        near = self.zones[0]
+        self.endpoints = dict.fromkeys(ZONES, network.relay.listen(self.members[near], near)) | {near: self.members[near]}
 
     def leader(self) -> str:
         def find() -> str | None:
@@ -327,28 +368,37 @@ class Etcd:
         return self.network.wait_for("etcd's leader", find)
 
     def clients(self, load: Load, zone: str) -> list[str]:
-        return etcd_clients(self.options, load, self.endpoints[zone])
+        return load_program(self.options, ["etcd", load.workload], self.endpoints[zone])
+
+    def leader_for(self, _way: str) -> str:
+        """The zone that the clients talk to, which must still have the leader."""
+        if self.leader() != self.zones[0]:
+            raise Failure("etcd's leader has moved; try again while the machine does nothing else")
+        return self.zones[0]
+
+    def counted_clients(self, count: Count, zone: str) -> list[str]:
+        return load_program(self.options, ["etcd", "operation", "--operation", count.operation], self.endpoints[zone])
 
 
-def places(leader: str) -> tuple[str, str]:
-    return leader, next(zone for zone in ZONES if zone != leader)
+def places(leader: str) -> list[str]:
+    return [leader, *(zone for zone in ZONES if zone != leader)]
 
 
-def etcd_clients(options: argparse.Namespace, load: Load, server: str) -> list[str]:
+def load_program(options: argparse.Namespace, work: list[str], servers: str) -> list[str]:
     # It insists on a process whose CPU time to measure. That figure is not used.
-    return [options.load_program, "etcd", load.workload, "--servers", server, "--pids", str(os.getpid())]
+    return [options.load_program, *work, "--servers", servers, "--pids", str(os.getpid())]
 
 
-def measure(store: Ringleader | Etcd, load: Load, seconds: int) -> Result:
-    network = store.network
-    flags = [f"--clients={CLIENTS // len(load.places)}", f"--keys={KEYS}", f"--value-bytes={VALUE_BYTES}", f"--seconds={seconds}"]
+def measure(store: Ringleader | Etcd, name: str, commands: dict[str, list[str]], clients: int, keys: int) -> Result:
+    """Runs a command in each of the given zones, each with so many clients."""
+    network, seconds = store.network, store.options.seconds
+    flags = [f"--clients={clients}", f"--keys={keys}", f"--value-bytes={VALUE_BYTES}", f"--seconds={seconds}"]
     started, cpu_s = time.monotonic(), time.process_time()
-    zones = [store.zones[place] for place in load.places]
-    running = [network.start(zone, store.clients(load, zone) + flags) for zone in zones]
+    running = [network.start(zone, command + flags) for zone, command in commands.items()]
     probes_ms = [network.probe_ms()]
     while any(process.poll() is None for process, _ in running):
         if time.monotonic() > started + seconds + WAIT_MAX_S:
-            raise Failure(f"the clients of {store.name} hang in {load.name!r}; try again while the machine does nothing else")
+            raise Failure(f"the clients of {store.name} hang in {name!r}; try again while the machine does nothing else")
         time.sleep(POLL_INTERVAL_S)
         probes_ms.append(network.probe_ms())
     cores = (time.process_time() - cpu_s) / (time.monotonic() - started)
@@ -357,9 +407,9 @@ def measure(store: Ringleader | Etcd, load: Load, seconds: int) -> Result:
             raise ended(process, output)
     reports = [json.loads(output.read_text()) for _, output in running]
     if errors := [report["errors"] for report in reports if report["errors"]]:
-        raise Failure(f"{store.name} had errors in {load.name!r}: {errors}; try again while the machine does nothing else")
-    p50_ms = [report["latency_ms"]["p50"] for report in reports]
-    return Result(sum(report["per_second"] for report in reports), p50_ms, median(probes_ms), cores)
+        raise Failure(f"{store.name} had errors in {name!r}: {errors}; try again while the machine does nothing else")
+    latencies_ms = [report["latency_ms"] for report in reports]
+    return Result(sum(report["per_second"] for report in reports), latencies_ms, median(probes_ms), cores)
 
 
 @contextmanager
@@ -376,7 +426,8 @@ def measure_store(kind: type[Ringleader | Etcd], options: argparse.Namespace) ->
             store, results = kind(network, options), {}
             for round_trip, load in product(ROUND_TRIPS_MS, LOADS):
                 network.relay.round_trip_ms = round_trip
-                results[round_trip, load] = measure(store, load, options.seconds)
+                commands = {store.zones[place]: store.clients(load, store.zones[place]) for place in load.places}
+                results[round_trip, load] = measure(store, load.name, commands, CLIENTS // len(commands), KEYS)
                 if store.leader() != store.zones[0]:
                     print(f"the leader has moved during {load.name!r} at {round_trip} ms; discarding this cluster", file=sys.stderr)
                     break
@@ -412,8 +463,8 @@ def print_table(results: Results) -> None:
             cells += [f"{median(result.per_second for result in rounds):,.0f}" for rounds in both]
             cells.append(f"**{median(ratios):.2f}** ({min(ratios):.2f}–{max(ratios):.2f})")
             for rounds in both:
-                by_zone = zip(*(result.p50_ms for result in rounds), strict=True)
-                cells.append(" and ".join(f"{median(p50_ms):.1f}" for p50_ms in by_zone))
+                by_zone = zip(*(result.latencies_ms for result in rounds), strict=True)
+                cells.append(" and ".join(f"{median(each['p50'] for each in latencies):.1f}" for latencies in by_zone))
             print(f"| {' | '.join(cells)} |")
     version = subprocess.run(["etcd", "--version"], capture_output=True, text=True, check=True).stdout.split()[2]
     print(f"\n- {CLIENTS} clients. They are in the leader's zone, unless the row names another; two p50s are for that zone and the other.")
@@ -425,6 +476,36 @@ def print_table(results: Results) -> None:
             probes.append(f"{min(by_load):.1f}–{max(by_load):.1f} ms")
         cores = max(result.relay_cores for (name, _, _), rounds in results.items() if name == kind.name for result in rounds)
         print(f"- the relay under {kind.name}'s loads: round trips took {' and '.join(probes)}, and it used at most {cores:.0%} of a core")
+
+
+def count_in_each_zone(store: Ringleader | Etcd, count: Count) -> list[float]:
+    """The mean time of the operation in round trips, with the leader's zone first."""
+    leader = store.leader_for(count.way)
+    store.network.relay.round_trip_ms = store.options.round_trip
+    commands = [{zone: store.counted_clients(count, zone)} for zone in places(leader)]
+    results = [measure(store, str(count), each, count.clients, COUNTED_KEYS) for each in commands]
+    if store.leader_for(count.way) != leader:
+        raise Failure(f"the leader has moved during {count}; try again while the machine does nothing else")
+    return [result.latencies_ms[0]["mean"] / store.options.round_trip for result in results]
+
+
+def print_round_trips(counts: list[Count], options: argparse.Namespace) -> None:
+    cells = {}
+    kinds: list[type[Ringleader | Etcd]] = [Ringleader, Etcd]
+    for kind in kinds:
+        if own := [count for count in counts if (count.way == "etcd") == (kind is Etcd)]:
+            with new_network() as network:
+                store = kind(network, options)
+                for count in own:
+                    cells[count] = " / ".join(f"{trips:.1f}" for trips in count_in_each_zone(store, count))
+                    print(f"{count}: {cells[count]}", file=sys.stderr)
+    ways = list(dict.fromkeys(count.way for count in counts))
+    print(f"| Operation | Clients | {' | '.join(ways)} |")
+    print("| --- " * (2 + len(ways)) + "|")
+    for operation, clients in product(OPERATIONS, (1, CLIENTS)):
+        if any(row := [cells.get(Count(way, operation, clients), "") for way in ways]):
+            print(f"| {operation} | {clients} | {' | '.join(row)} |")
+    print(f"\nRound trips of {options.round_trip} ms for each operation, from the leader's zone / from the two others.")
 
 
 def find_or_build(file: str | None, package: str, program: str) -> str:
@@ -444,14 +525,24 @@ def main() -> None:
     parser.add_argument("--load-program", metavar="FILE", help="a release build of compare-load (default: build one)")
     parser.add_argument("--rounds", metavar="N", type=int, default=3, help="how often to measure each store (default: %(default)s)")
     parser.add_argument("--seconds", metavar="N", type=int, default=2, help="how long each load runs (default: %(default)s)")
+    parser.add_argument("--trips", metavar="PATTERN", nargs="+", help="count round trips instead, where WAY/OPERATION/CLIENTS matches")
+    parser.add_argument("--round-trip", metavar="MS", type=int, default=20, help="the round trip for --trips (default: %(default)s)")
     options = parser.parse_args()
-    if min(options.rounds, options.seconds) < 1:
-        parser.error("--rounds and --seconds must be at least 1")
-    if not shutil.which("etcd"):
+    if min(options.rounds, options.seconds, options.round_trip) < 1:
+        parser.error("--rounds, --seconds and --round-trip must be at least 1")
+    patterns = options.trips or []
+    for pattern in patterns:
+        if not any(fnmatch(str(count), pattern) for count in COUNTS):
+            parser.error(f"nothing matches {pattern}; the ways are {', '.join(WAYS)}, and the operations {', '.join(OPERATIONS)}")
+    counts = [count for count in COUNTS if any(fnmatch(str(count), pattern) for pattern in patterns)]
+    if (not counts or any(count.way == "etcd" for count in counts)) and not shutil.which("etcd"):
         raise Failure("can't find etcd; install Debian's package etcd-server")
     options.program = find_or_build(options.program, "dhtctl", "dhtctl")
     options.load_program = find_or_build(options.load_program, "compare", "compare-load")
-    print_table(measure_rounds(options))
+    if counts:
+        print_round_trips(counts, options)
+    else:
+        print_table(measure_rounds(options))
 
 
 if __name__ == "__main__":

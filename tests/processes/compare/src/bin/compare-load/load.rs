@@ -101,7 +101,7 @@ pub(crate) fn results(latencies_us: &Histogram<u64>, elapsed: Duration, cpu_us: 
     let ms = |quantile| latencies_us.value_at_quantile(quantile) as f64 / 1000.0;
     json!({
         "per_second": operations / elapsed.as_secs_f64(),
-        "latency_ms": { "p50": ms(0.5), "p99": ms(0.99), "max": ms(1.0) },
+        "latency_ms": { "mean": latencies_us.mean() / 1000.0, "p50": ms(0.5), "p99": ms(0.99), "max": ms(1.0) },
         "servers_processor_us_per_operation": cpu_us as f64 / operations,
         // The first error ends the measurement.
         "errors": {},

@@ -4,7 +4,7 @@
 //! One thread is enough for all clients, and wakes up less often than several.
 //!
 //! - [`load`]: the clients' requests, and what is measured
-//! - [`etcd`] and [`redis`]: the connections
+//! - [`etcd`], [`http`] and [`redis`]: the connections
 //! - [`tenants`]: the load of many small clients of etcd
 //! - [`prefixes`]: the loads on groups of keys, also for Ringleader's library
 //! - [`cpu_time`]: the CPU time of the servers
@@ -12,6 +12,7 @@
 
 mod cpu_time;
 mod etcd;
+mod http;
 mod load;
 mod prefixes;
 mod redis;
@@ -20,7 +21,7 @@ mod tenants;
 use anyhow::{Context, Result, bail};
 use clap::{Parser, ValueEnum};
 use load::Load;
-use prefixes::{Plan, PrefixLoad};
+use prefixes::{Operation, Plan, PrefixLoad, Work};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -29,6 +30,8 @@ enum Store {
     Redis,
     /// Through its Redis port.
     Ringleader,
+    /// Ringleader, through its HTTP port.
+    Http,
     /// Ringleader, through its Rust library.
     Library,
 }
@@ -43,6 +46,8 @@ enum Workload {
     FirstPut,
     /// The one that --load names.
     Prefixes,
+    /// The one that --operation names.
+    Operation,
 }
 
 /// Put a load on a store, for `compare`.
@@ -69,6 +74,8 @@ struct Arguments {
     credentials: Option<std::path::PathBuf>,
     #[arg(long, value_name = "NAME")]
     load: Option<PrefixLoad>,
+    #[arg(long, value_name = "NAME")]
+    operation: Option<Operation>,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -80,7 +87,12 @@ async fn main() -> Result<()> {
         Workload::Tenants => tenants::run(servers, credentials, tenants, arguments.seconds, &arguments.pids).await?,
         Workload::FirstPut => tenants::first_put(&servers[0], credentials, tenants).await?,
         Workload::Put | Workload::Get => single_keys(arguments).await?,
-        Workload::Prefixes => groups_of_keys(arguments).await?,
+        Workload::Prefixes => {
+            groups_of_keys(Work::Load(arguments.load.context("--load is missing")?), arguments).await?
+        }
+        Workload::Operation => {
+            groups_of_keys(Work::Operation(arguments.operation.context("--operation is missing")?), arguments).await?
+        }
     };
     println!("{results}");
     Ok(())
@@ -100,13 +112,14 @@ async fn single_keys(arguments: Arguments) -> Result<serde_json::Value> {
         Store::Etcd => load.run(etcd::connect(&arguments.servers, count).await?).await?,
         Store::Redis => load.run(redis::connect(&arguments.servers, count).await?).await?,
         Store::Ringleader => load.run(redis::connect_to_ringleader(&arguments.servers, count).await?).await?,
+        Store::Http => load.run(http::connect(&arguments.servers, count).await?).await?,
         Store::Library => bail!("use dhtctl bench for puts and gets"),
     })
 }
 
-async fn groups_of_keys(arguments: Arguments) -> Result<serde_json::Value> {
+async fn groups_of_keys(work: Work, arguments: Arguments) -> Result<serde_json::Value> {
     let plan = Plan {
-        load: arguments.load.context("--load is missing")?,
+        work,
         clients: arguments.clients as usize,
         value: vec![b'v'; arguments.value_bytes as usize].into(),
         duration: Duration::from_secs(arguments.seconds),
@@ -115,6 +128,6 @@ async fn groups_of_keys(arguments: Arguments) -> Result<serde_json::Value> {
     match arguments.store {
         Store::Etcd => plan.run_on_etcd(&arguments.servers).await,
         Store::Library => plan.run_on_library(&arguments.servers).await,
-        Store::Redis | Store::Ringleader => bail!("Redis has no loads on prefixes"),
+        Store::Redis | Store::Ringleader | Store::Http => bail!("Redis and HTTP have only puts and gets"),
     }
 }

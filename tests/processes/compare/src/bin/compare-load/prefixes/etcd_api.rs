@@ -2,15 +2,22 @@
 
 use super::etcd_watches::{Watch, WatchStream};
 use super::keyspace::{Keyspace, after_transfer};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bytes::Bytes;
-use etcd_front::api::compare::{CompareTarget, TargetUnion};
+use etcd_front::api::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_front::api::kv_client::KvClient;
+use etcd_front::api::lease_client::LeaseClient;
+use etcd_front::api::lock::lock_client::LockClient;
+use etcd_front::api::lock::{LockRequest, UnlockRequest};
 use etcd_front::api::*;
 use tonic::transport::Channel;
 
+/// No load runs longer, so leases need no renewal.
+const LEASE_TTL_S: i64 = 3600;
+
 #[derive(Clone)]
 pub(super) struct Etcd {
+    channel: Channel,
     kv: KvClient<Channel>,
     watches: WatchStream,
 }
@@ -55,11 +62,16 @@ fn found_by(response: TxnResponse) -> Vec<KeyValue> {
 
 impl Etcd {
     pub(super) fn new(channel: Channel) -> Etcd {
-        Etcd { kv: KvClient::new(channel.clone()), watches: WatchStream::open(channel) }
+        Etcd { kv: KvClient::new(channel.clone()), watches: WatchStream::open(channel.clone()), channel }
     }
 
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
         Ok(self.kv.clone().range(request).await?.into_inner())
+    }
+
+    async fn put_if(&self, condition: Compare, key: &Bytes, value: Bytes) -> Result<bool> {
+        let request = TxnRequest { compare: vec![condition], success: vec![put((key, value))], failure: Vec::new() };
+        Ok(self.kv.clone().txn(request).await?.into_inner().succeeded)
     }
 
     async fn execute(&self, success: Vec<RequestOp>) -> Result<Vec<KeyValue>> {
@@ -69,6 +81,42 @@ impl Etcd {
 
 impl Keyspace for Etcd {
     type Watch = Watch;
+    /// One lease for all of the client's locks.
+    type Locker = i64;
+
+    async fn get(&self, key: Bytes) -> Result<Option<Bytes>> {
+        Ok(self.range(RangeRequest { key, ..RangeRequest::default() }).await?.kvs.pop().map(|found| found.value))
+    }
+
+    async fn compare_and_set(&self, key: Bytes, value: Bytes) -> Result<bool> {
+        let has_value = Compare {
+            key: key.clone(),
+            target: CompareTarget::Value.into(),
+            target_union: Some(TargetUnion::Value(value.clone())),
+            ..Compare::default()
+        };
+        self.put_if(has_value, &key, value).await
+    }
+
+    async fn locker(&self) -> Result<i64> {
+        let request = LeaseGrantRequest { id: 0, ttl: LEASE_TTL_S };
+        Ok(LeaseClient::new(self.channel.clone()).lease_grant(request).await?.into_inner().id)
+    }
+
+    async fn put_under_lock(&self, lease: &i64, lock: &str, key: Bytes, value: Bytes) -> Result<()> {
+        let mut locks = LockClient::new(self.channel.clone());
+        let held = locks.lock(LockRequest { name: lock.to_owned().into(), lease: *lease }).await?.into_inner().key;
+        let exists = Compare {
+            key: held.clone(),
+            result: CompareResult::Greater.into(),
+            target: CompareTarget::Create.into(),
+            target_union: Some(TargetUnion::CreateRevision(0)),
+            ..Compare::default()
+        };
+        ensure!(self.put_if(exists, &key, value).await?, "a lock was lost");
+        locks.unlock(UnlockRequest { key: held }).await?;
+        Ok(())
+    }
 
     async fn put(&self, key: Bytes, value: Bytes) -> Result<()> {
         self.kv.clone().put(PutRequest { key, value, ..PutRequest::default() }).await?;

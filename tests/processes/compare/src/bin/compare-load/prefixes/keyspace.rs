@@ -7,8 +7,15 @@ use bytes::Bytes;
 pub(crate) trait Keyspace: Clone {
     /// It is cancelled when it is dropped.
     type Watch;
+    /// What a client needs to take locks.
+    type Locker;
+
+    async fn get(&self, key: Bytes) -> Result<Option<Bytes>>;
 
     async fn put(&self, key: Bytes, value: Bytes) -> Result<()>;
+
+    /// Writes the value if the key has it already. Returns whether it had.
+    async fn compare_and_set(&self, key: Bytes, value: Bytes) -> Result<bool>;
 
     /// Gives all keys this value, in one transaction.
     async fn put_all(&self, keys: &[Bytes], value: &Bytes) -> Result<()>;
@@ -32,6 +39,11 @@ pub(crate) trait Keyspace: Clone {
 
     /// Waits for the first change.
     async fn changed(watch: Self::Watch) -> Result<()>;
+
+    async fn locker(&self) -> Result<Self::Locker>;
+
+    /// Takes the lock, writes on condition that it is still held, and releases it.
+    async fn put_under_lock(&self, locker: &Self::Locker, lock: &str, key: Bytes, value: Bytes) -> Result<()>;
 }
 
 pub(crate) fn balance(value: &[u8]) -> Result<i64> {

@@ -3,7 +3,10 @@
 use super::keyspace::{Keyspace, after_transfer};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use client::{Client, ListOptions, Options, ScanOptions, Watch, WatchEvent, WatchFrom, WatchTarget};
+use client::{
+    Client, Coordination, ListOptions, LockRequest, Options, PutOutcome, ScanOptions, Watch, WatchEvent, WatchFrom,
+    WatchTarget,
+};
 use std::time::Duration;
 use types::Condition;
 
@@ -16,6 +19,27 @@ pub(super) async fn connect(leaders: &[String]) -> Result<Client> {
 
 impl Keyspace for Client {
     type Watch = Watch;
+    type Locker = Coordination;
+
+    async fn get(&self, key: Bytes) -> Result<Option<Bytes>> {
+        Ok(Client::get(self, key).await?.map(|found| found.value))
+    }
+
+    async fn compare_and_set(&self, key: Bytes, value: Bytes) -> Result<bool> {
+        Ok(matches!(Client::put(self, key, value.clone(), Condition::Value(value)).await?, PutOutcome::Done(_)))
+    }
+
+    async fn locker(&self) -> Result<Coordination> {
+        Ok(Coordination::through(self.leaders().clone(), TIMEOUT)?)
+    }
+
+    /// Each lock has a lease of its own.
+    async fn put_under_lock(&self, locker: &Coordination, lock: &str, key: Bytes, value: Bytes) -> Result<()> {
+        let (lease, held) = locker.lock_with_lease(lock, TIMEOUT, LockRequest::new("compare")).await?;
+        Keyspace::put(&held.fenced(self), key, value).await?;
+        ensure!(lease.revoke().await?, "a lock was lost");
+        Ok(())
+    }
 
     async fn put(&self, key: Bytes, value: Bytes) -> Result<()> {
         Client::put(self, key, value, Condition::None).await?;

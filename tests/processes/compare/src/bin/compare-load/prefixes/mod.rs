@@ -2,7 +2,7 @@
 //!
 //! - [`keyspace`]: what a store must do, with [`library`] for Ringleader, and [`etcd_api`] and [`etcd_watches`] for etcd
 //! - [`keys`]: the data
-//! - [`clients`], [`idle_watches`] and [`report`]: what is measured
+//! - [`clients`], [`idle_watches`], [`operations`] and [`report`]: what is measured
 
 mod clients;
 mod etcd_api;
@@ -11,7 +11,10 @@ mod idle_watches;
 mod keys;
 mod keyspace;
 mod library;
+mod operations;
 mod report;
+
+pub(crate) use operations::Operation;
 
 use crate::etcd::{CLIENTS_PER_CONNECTION, channels};
 use anyhow::{Result, ensure};
@@ -47,8 +50,14 @@ pub(crate) enum PrefixLoad {
     Report,
 }
 
+#[derive(Clone, Copy)]
+pub(crate) enum Work {
+    Load(PrefixLoad),
+    Operation(Operation),
+}
+
 pub(crate) struct Plan {
-    pub(crate) load: PrefixLoad,
+    pub(crate) work: Work,
     pub(crate) clients: usize,
     pub(crate) value: Bytes,
     pub(crate) duration: Duration,
@@ -66,8 +75,8 @@ impl Plan {
     pub(crate) async fn run_on_library(&self, leaders: &[String]) -> Result<Value> {
         let shared = (0..self.clients.div_ceil(CLIENTS_PER_CONNECTION)).map(|_| library::connect(leaders));
         let shared = try_join_all(shared).await?;
-        match self.load {
-            PrefixLoad::Report => Box::pin(report::measure(&self.clients_of(&shared), leaders)).await,
+        match self.work {
+            Work::Load(PrefixLoad::Report) => Box::pin(report::measure(&self.clients_of(&shared), leaders)).await,
             _ => Box::pin(self.run(&shared)).await,
         }
     }
@@ -79,12 +88,16 @@ impl Plan {
 
     async fn run<K: Keyspace>(&self, shared: &[K]) -> Result<Value> {
         let clients = self.clients_of(shared);
-        let results = match self.load {
+        let load = match self.work {
+            Work::Load(load) => load,
+            Work::Operation(operation) => return Box::pin(operations::measure(operation, clients, &self.value)).await,
+        };
+        let results = match load {
             PrefixLoad::Fill => keys::fill(&shared[0], &self.value).await.map(|()| json!({ "errors": {} }))?,
             PrefixLoad::IdleWatches => Box::pin(idle_watches::measure(&clients, &self.value)).await?,
             load => clients.repeat(async |store, random| Box::pin(operate(load, store, random)).await).await?,
         };
-        match self.load {
+        match load {
             PrefixLoad::TagTransfers => TAGGED_BANK.audit(&shared[0]).await?,
             PrefixLoad::Transfers => SMALL_BANK.audit(&shared[0]).await?,
             _ => {}
