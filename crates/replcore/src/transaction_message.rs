@@ -63,7 +63,7 @@ pub enum TransactionBody {
     Abort,
     /// To the home: the staged writes are committed here.
     Done,
-    /// To the home: I still hold locks for this attempt; how did it end?
+    /// To the home: I still hold locks for this attempt; how did it end? Before the vote, it also says that the vote is coming.
     Ask {
         /// The entry that prepared it.
         prepared: Seq,

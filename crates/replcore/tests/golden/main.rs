@@ -92,6 +92,7 @@ scripts![
     transaction_fencing,
     transaction_ranges,
     transaction_same_primary,
+    transaction_slow_vote,
     transaction_waiting,
     transactions,
     trimming_idle_logs,

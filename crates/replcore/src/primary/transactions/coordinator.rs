@@ -27,6 +27,9 @@ use types::{
 /// The encoded result of a step that returns an integer, at most.
 const NUMBER_BYTES: usize = 24;
 const HEAVY_BYTES: usize = 16 << 10;
+/// P25 (prepare and vote): a participant can prolong the wait for its vote by this many times
+/// [`stuck_ticks`](crate::Settings::stuck_ticks).
+const SLOW_VOTE_TIMES: u32 = 16;
 
 /// P25 (prepare and vote): a large transaction takes longer, and repeating its messages early would only slow it down.
 fn time_factor(parts: &[(PartitionId, TransactionPart)]) -> u32 {
@@ -235,8 +238,9 @@ impl Primary {
         let attempt = self.own_attempt(local, counter);
         self.transactions.locks.lock(attempt, &keys, fence.as_ref());
         ranges.into_iter().for_each(|listed| self.transactions.locks.lock_range(attempt, listed.range));
-        let participants =
-            parts.map(|(partition, part)| (partition, Participant { part: Box::new(part), yes: None })).collect();
+        let participants = parts
+            .map(|(partition, part)| (partition, Participant { part: Box::new(part), yes: None, heard_at: 0 }))
+            .collect();
         let timer = ResendTimer::new(local.settings.resend_ticks * time_factor);
         let handles = vec![handle];
         let begun = Attempt {
@@ -501,8 +505,12 @@ impl Primary {
         if id.term > self.term {
             return; // this primary is deposed; a later one knows
         }
-        if id.term == self.term && self.transactions.attempts.contains_key(&id.counter) {
-            return; // not decided yet; the participant will be told
+        // It is not decided yet, and the participant will be told.
+        if let Some(attempt) = self.transactions.attempts.get_mut(&id.counter).filter(|_| id.term == self.term) {
+            if let Some(participant) = attempt.participants.get_mut(&from) {
+                participant.heard_at = attempt.ticks.min(SLOW_VOTE_TIMES * local.settings.stuck_ticks);
+            }
+            return;
         }
         let body = match self.transactions.decided.get(&id) {
             Some(decided) if decided.seq > local.data.committed => return,
@@ -530,7 +538,8 @@ impl Primary {
         // An attempt with all votes waits for its check, which has a limit of its own.
         for (counter, attempt) in self.transactions.attempts.iter_mut().filter(|(_, it)| !it.has_all_votes()) {
             attempt.ticks += 1;
-            if attempt.ticks >= local.settings.stuck_ticks * attempt.time_factor + grace {
+            let silent_since = attempt.silent().map(|(_, participant)| participant.heard_at).min().unwrap_or(0);
+            if attempt.ticks >= silent_since + local.settings.stuck_ticks * attempt.time_factor + grace {
                 to_give_up.push(*counter);
             } else if attempt.timer.tick(if attempt.is_heavy { grace } else { 0 }) {
                 to_repeat.push(*counter);

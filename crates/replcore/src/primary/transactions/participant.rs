@@ -176,11 +176,20 @@ impl Primary {
         self.transactions.on_commit.push_back((seq, OnCommit::Released { attempt: id, keys, reports }));
     }
 
-    /// P27 (abandoned transactions): asks the home about attempts that have been locked for long.
+    /// P27 (abandoned transactions): asks the home about attempts that have been locked for long. P25 (prepare and vote): while the
+    /// vote waits for slow disks, the same question keeps the home from giving up.
     pub(super) fn tick_prepared(&mut self, local: &mut LocalReplica) {
+        if self.transactions.prepared.is_empty() {
+            return;
+        }
+        let (can_commit, reminder_ticks) = (self.has_ready_majority(local), local.settings.stuck_ticks.div_ceil(3));
         for (id, prepared) in &mut self.transactions.prepared {
             prepared.ticks = prepared.ticks.saturating_add(1);
-            if prepared.seq <= local.data.committed && prepared.timer.tick_evenly() {
+            let asks = match prepared.seq <= local.data.committed {
+                true => prepared.timer.tick_evenly(),
+                false => can_commit && prepared.ticks.is_multiple_of(reminder_ticks),
+            };
+            if asks {
                 local.send_to_partition(id.home, *id, TransactionBody::Ask { prepared: prepared.seq });
             }
         }

@@ -76,6 +76,8 @@ pub(super) struct Participant {
     pub(super) part: Box<TransactionPart>,
     /// The vote: its prepared record and its results.
     pub(super) yes: Option<(Seq, PartResult)>,
+    /// The attempt's `ticks` when this participant last said that its vote is coming.
+    pub(super) heard_at: u32,
 }
 
 impl Attempt {

@@ -187,6 +187,8 @@ pub(crate) enum Command {
     PeerUp { node: u64, peer: u64 },
 
     // ------------------------------------------------------------------------------------------ other partitions
+    /// `peer_down 1 2`: the stream from node 1 to node 2 is broken.
+    PeerDown { node: u64, peer: u64 },
     /// `new_primary 1 2`: node 1 gets a view in which partition 2 has a new primary.
     NewPrimary { node: u64, partition: u32 },
     /// `receive 4`: node 4 receives the oldest message to its partition.
@@ -566,6 +568,7 @@ impl goldenscript::Runner for ScriptedCluster {
                     self.step(*node, Event::DelayedTick { delays: delays.clone() }, &mut out)?;
                 }
             }
+            Command::PeerDown { node, peer } => self.step(*node, Event::PeerDown { peer: NodeId(*peer) }, &mut out)?,
             Command::PeerUp { node, peer } => self.step(*node, Event::PeerUp { peer: NodeId(*peer) }, &mut out)?,
             Command::Apply(nodes) => {
                 for node in nodes {
