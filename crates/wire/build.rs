@@ -32,7 +32,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .flat_map(|service| service.method.iter().map(|method| (service.name().to_owned(), method.name().to_owned())))
         .collect();
     std::fs::write(Path::new(&out).join("calls.rs"), list_of_calls(&calls))?;
-    tonic_prost_build::configure().bytes(".").emit_rerun_if_changed(false).compile_fds(descriptors)?;
+    // Otherwise this rare message would make every message between nodes larger in memory.
+    let early_answer = ".ringleader.v1.PeerMessage.body.early_answer";
+    tonic_prost_build::configure()
+        .bytes(".")
+        .boxed(early_answer)
+        .emit_rerun_if_changed(false)
+        .compile_fds(descriptors)?;
     Ok(())
 }
 

@@ -75,7 +75,6 @@ pub use keys::watch::{
     Cursor, LogPosition, ViewWatch, Watch, WatchEvent, WatchFrom, WatchStatus, WatchTarget, WatchUpdate,
 };
 pub use transport::leaders::Leaders;
-pub use transport::node_stream::PendingReceipt;
 pub use transport::node_streams::{NodeStreams, PendingResponse};
 pub use types::access::{Sender, Token};
 pub use types::placement::{GroupSize, MayFail, Outlook, Spread};

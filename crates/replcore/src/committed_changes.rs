@@ -81,6 +81,10 @@ impl Replica {
         bytes_max: usize,
     ) -> Result<CommittedChanges, ChangesError> {
         let end = self.serves_through().ok_or_else(|| ChangesError::Refused(self.refusal()))?;
+        // P103 (early answers): the watcher may have this version from its own write.
+        if after > end && matches!(&self.role, Role::Primary(primary) if after <= primary.answered_early()) {
+            return Err(ChangesError::Refused(ErrorCode::Unavailable));
+        }
         if after > end {
             return Err(ChangesError::Beyond(end));
         }

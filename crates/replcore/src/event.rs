@@ -102,6 +102,8 @@ pub enum Event {
     },
     /// A read whose sender makes sure that this term is still the newest; see [`VouchingNode`](crate::VouchingNode).
     VouchedRead { handle: RequestHandle, key: Bytes, term: Term },
+    /// The same for any other request. It counts only for an answer that this partition can give at once.
+    Vouched { term: Term, request: Box<Event> },
     /// A client wants a page of the partition's records.
     ReadPage {
         /// The request to answer.
@@ -262,6 +264,7 @@ impl Event {
             | Event::ReadPage { handle, .. }
             | Event::InSnapshot { handle, .. }
             | Event::CheckRange { handle, .. } => Some(*handle),
+            Event::Vouched { request, .. } => request.request(),
             _ => None,
         }
     }

@@ -3,7 +3,7 @@
 //! A partition that refuses, or whose page finds no room, is left out. The client asks for it again. Only an answer without any
 //! partition is a refusal, so each request either makes progress or tells why not.
 
-use crate::effect::Answer;
+use crate::answer::Answer;
 use crate::primary::pages::ITEM_BYTES;
 use types::limits::RANGE_ANSWER_BYTES;
 use types::{Page, PartitionId, RangePart, RangePurpose};

@@ -40,6 +40,7 @@
 //! | `local_replica.rs` | what a replica keeps in any role; `partition_data.rs` is its log and all that follows from it |
 //! | `outbox.rs` | holds answers back until what they promise is on disk |
 //! | `follower.rs` | how a replica answers a primary |
+//! | `early_answers.rs` | how a follower confirms a write before the primary can |
 //! | `takeover.rs` | how a replica becomes the primary |
 //! | `primary/` | writes, replication, reads, scans, lifetimes, fencing, transactions, snapshots |
 //! | `delays.rs` | how much longer a replica waits on slow lines |
@@ -54,7 +55,7 @@
 //! | `salvage.rs` | what the disks of a stopped cluster contain |
 //! | `version_offset.rs` | how versions begin anew after a restore |
 //! | `read_confirmation/` | the two rules by which a read is confirmed |
-//! | `event.rs`, `effect.rs`, `message.rs` | what goes in, what comes out, and what replicas say to each other |
+//! | `event.rs`, `effect.rs`, `answer.rs`, `message.rs` | what goes in, what comes out, and what replicas say to each other |
 //!
 //! # What is left out
 //!
@@ -63,9 +64,11 @@
 //! - Snapshots for a new primary. If it lacks trimmed entries, it asks the viewleaders to choose a replica that has
 //!   them.
 
+mod answer;
 mod boots;
 mod committed_changes;
 mod delays;
+mod early_answers;
 mod early_messages;
 mod effect;
 mod event;
@@ -105,27 +108,28 @@ mod wal_record;
 #[cfg(test)]
 mod tests;
 
+pub use answer::{Answer, FailedStep, KeyVersion};
 pub use committed_changes::{ChangedKey, ChangesError, CommittedChanges};
 pub use delays::{Delays, RecentDelay};
-pub use effect::{Answer, Apply, Effect, FailedStep, KeyVersion, PersistIndex, RequestHandle};
+pub use effect::{Apply, Effect, PersistIndex, RequestHandle};
 pub use event::{Event, Proposal, TransactionProposal};
 pub use gathering::Gathering;
 pub use grant_questions::GrantQuestions;
 pub use memory_budget::{MemoryBudget, MemoryUse, even_limit};
-pub use message::{Body, Chunk, Message, PromiseCount, SnapshotId};
+pub use message::{Body, Chunk, Early, Message, PromiseCount, SnapshotId, Ticket};
 pub use message_check::{Verdict, check_message};
 pub use primary::filling::Hindrance;
 pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
-pub use read_confirmation::{CountAnswer, Glances, NodeRounds, VouchingNode, believed_term};
+pub use read_confirmation::{CountAnswer, Glances, NodeRounds, VouchingNode, believed};
 pub use recovery::{Recovered, Recovery};
-pub use replica::{Replica, RoleSummary};
+pub use replica::{Replica, RoleSummary, Unsettled};
 pub use request_digest::RequestDigest;
 pub use salvage::{AdoptedLog, has_all_committed};
 pub use settings::Settings;
 pub use snapshot_queue::{NextPage, SnapshotQueue};
 pub use stamp_window::{StampClock, StampWindow};
 pub use starts::Starts;
-pub use state::{State, StateDamaged};
+pub use state::{Forwarder, State, StateDamaged};
 pub use transaction_message::{Age, PartResult, TransactionBody, TransactionMessage};
 pub use version_offset::VersionOffset;
 pub use wal_record::{MalformedRecord, Membership, PersistRecord, ReplicaMeta};

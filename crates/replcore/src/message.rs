@@ -2,6 +2,8 @@
 //!
 //! P6 (addressed messages): the driver checks cluster, partition, sender and receiver before it passes a message on.
 
+use crate::answer::Answer;
+use crate::transaction_message::TransactionMessage;
 use types::{Entry, EntryId, Incarnation, Record, RecordKey, Seq, Term};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -30,6 +32,12 @@ pub enum Body {
     Appended {
         /// The last entry that is equal.
         seq: Seq,
+    },
+    /// P103 (early answers), from the primary: my disk has the log up to `seq`. Pass this on if you have voted for that too.
+    Early {
+        /// An entry of the message's term.
+        seq: Seq,
+        content: Box<Early>,
     },
     /// The answer if `prev` is missing.
     Mismatch {
@@ -107,6 +115,19 @@ pub enum Body {
     },
 }
 
+/// P103 (early answers): what a primary will say once an entry is committed.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Early {
+    /// To the client of a request that the follower's node has forwarded.
+    Answer(Ticket, Answer),
+    /// To the home of a transaction, whose primary is on the follower's node.
+    Vote(TransactionMessage),
+}
+
+/// Identifies a request among all that a node has forwarded, also in its earlier starts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Ticket(pub u64);
+
 /// How often the replicas of a node have changed what they would answer to [`Body::Confirm`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct PromiseCount(pub u64);
@@ -152,7 +173,15 @@ impl Chunk {
 impl Body {
     /// Whether a primary sends it to the other replicas. Everything else is an answer.
     pub fn is_question(&self) -> bool {
-        matches!(self, Body::Append { .. } | Body::Seal | Body::Fetch { .. } | Body::Confirm { .. } | Body::Chunk(_))
+        matches!(
+            self,
+            Body::Append { .. }
+                | Body::Early { .. }
+                | Body::Seal
+                | Body::Fetch { .. }
+                | Body::Confirm { .. }
+                | Body::Chunk(_)
+        )
     }
 
     /// A short name for traces and metrics.
@@ -160,6 +189,7 @@ impl Body {
         match self {
             Body::Append { .. } => "append",
             Body::Appended { .. } => "appended",
+            Body::Early { .. } => "early",
             Body::Mismatch { .. } => "mismatch",
             Body::StaleTerm { .. } => "stale-term",
             Body::NotMember => "not-member",

@@ -51,7 +51,7 @@ fn has_possible_numbers(Message { term, body }: &Message) -> bool {
             Body::Append { prev, entries, committed, held_by_all } => {
                 entry_fits(prev) && entries.iter().all(|e| entry_fits(&e.id)) && seqs_fit(&[*committed, *held_by_all])
             }
-            Body::Appended { seq } => seqs_fit(&[*seq]),
+            Body::Appended { seq } | Body::Early { seq, .. } => seqs_fit(&[*seq]),
             Body::Mismatch { last, committed } | Body::Sealed { last, committed } => {
                 entry_fits(last) && seqs_fit(&[*committed])
             }

@@ -3,7 +3,8 @@
 //! All effects of a replica leave through its outbox. Most leave at the end of the step. An answer to a primary waits
 //! until everything that the replica has asked to persist so far is on disk.
 
-use crate::effect::{Answer, Effect, PersistIndex, RequestHandle};
+use crate::answer::Answer;
+use crate::effect::{Effect, PersistIndex, RequestHandle};
 use crate::message::{Body, Message};
 use crate::wal_record::PersistRecord;
 use std::collections::VecDeque;
@@ -155,7 +156,12 @@ impl Outbox {
 
     /// Drops the messages that wait: the log that they are about no longer exists.
     pub(crate) fn drop_messages(&mut self) {
-        self.waiting.retain(|(_, waiting)| !matches!(waiting, Waiting::Effect(Effect::Send { .. })));
+        self.waiting.retain(|(_, waiting)| {
+            !matches!(
+                waiting,
+                Waiting::Effect(Effect::Send { .. } | Effect::PassOn { .. } | Effect::SendToPartition { .. })
+            )
+        });
     }
 }
 

@@ -9,10 +9,11 @@
 //! `membership.rs` changes the role, `follower.rs` answers a primary, and `committed_changes.rs` shows watchers what was
 //! committed.
 
+use crate::answer::Answer;
 use crate::boots;
 use crate::delays::Delays;
 use crate::early_messages::EarlyMessages;
-use crate::effect::{Answer, Apply, Effect, PersistIndex, RequestHandle};
+use crate::effect::{Apply, Effect, PersistIndex, RequestHandle};
 use crate::event::Event;
 use crate::local_replica::LocalReplica;
 use crate::memory_budget::MemoryUse;
@@ -74,6 +75,15 @@ pub enum RoleSummary {
     Starting(Term),
     /// It is the primary and serves clients.
     Serving(Term),
+}
+
+/// See [`Replica::unsettled`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Unsettled {
+    /// P22 (lock lifetime), P86 (exact fences): a transaction or a check for which readers wait.
+    Attempt(types::AttemptId),
+    /// P103 (early answers).
+    Entry(PartitionId, Seq),
 }
 
 impl Replica {
@@ -200,6 +210,7 @@ impl Replica {
                     self.local.send_appended(from, term, end, held_by_all);
                 }
             }
+            Body::Early { seq, content } => self.local.on_early(EntryId { term, seq }, *content),
             Body::Chunk(chunk) => {
                 if self.obeys(from, term) {
                     self.snapshot_receiver.on_chunk(&mut self.local, from, term, *chunk);
@@ -553,10 +564,12 @@ impl Replica {
         matches!(&self.role, Role::Primary(primary) if primary.is_blocked(&self.local))
     }
 
-    /// P22 (lock lifetime), P86 (exact fences): the transactions and checks that may have taken effect, although this primary has not
-    /// committed their writes.
-    pub fn hiding_attempts(&self) -> Vec<types::AttemptId> {
-        if let Role::Primary(primary) = &self.role { primary.hiding_attempts().collect() } else { Vec::new() }
+    /// What a client may know to have happened, although this primary has not committed it.
+    pub fn unsettled(&self) -> Vec<Unsettled> {
+        let Role::Primary(primary) = &self.role else { return Vec::new() };
+        let early = self.local.data.committed.next().0..=primary.answered_early().0;
+        let early = early.map(|seq| Unsettled::Entry(self.local.partition, Seq(seq)));
+        primary.hiding_attempts().map(Unsettled::Attempt).chain(early).collect()
     }
 
     /// If this is the primary: its unfinished transactions.

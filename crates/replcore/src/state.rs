@@ -1,8 +1,9 @@
 //! What a replica reads of its state, which the storage engine keeps.
 
 use crate::effect::RequestHandle;
+use crate::message::Ticket;
 use bytes::Bytes;
-use types::{Generation, LeaseId, Record, RecordKey, RecordKind, Seq, Time};
+use types::{Generation, LeaseId, NodeId, PartitionId, Record, RecordKey, RecordKind, Seq, Time};
 
 /// The records that result from the applied entries.
 ///
@@ -26,6 +27,16 @@ pub trait State {
     /// overloaded. So a driver can bound the memory of answers although it does not know the size of a value before.
     fn has_room_for_answer(&self, _token: RequestHandle) -> bool {
         true
+    }
+
+    /// P103 (early answers): the distant node that has forwarded this request, if it takes an early answer.
+    fn forwarder(&self, _request: RequestHandle) -> Option<Forwarder> {
+        None
+    }
+
+    /// P103 (early answers): the primary of another partition, if it is on a distant node.
+    fn distant_primary(&self, _partition: PartitionId) -> Option<NodeId> {
+        None
     }
 
     /// P30 (agreed time). A replica asks only when a request meets a key with a TTL. By default no TTL is ever over.
@@ -55,6 +66,13 @@ pub trait State {
     /// # Errors
     /// [`StateDamaged`]: the replica goes out of service.
     fn list(&self, generation: Generation, kind: RecordKind) -> Result<Vec<(Bytes, Record)>, StateDamaged>;
+}
+
+/// A node that has forwarded a request, and its name for that request.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Forwarder {
+    pub node: NodeId,
+    pub ticket: Ticket,
 }
 
 /// P3 (damage): the state can't be read, or contains a record that no replica writes.

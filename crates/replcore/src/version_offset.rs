@@ -2,8 +2,8 @@
 //!
 //! Replicas, their messages and their disks know only seqs. A driver translates where requests enter and answers leave.
 
+use crate::answer::{Answer, KeyVersion};
 use crate::committed_changes::{ChangesError, CommittedChanges};
-use crate::effect::{Answer, KeyVersion};
 use crate::replica::Replica;
 use types::{BootId, Condition, KeyRange, OperationResult, Seq, Transaction, TransactionOperation};
 

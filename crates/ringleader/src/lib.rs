@@ -130,5 +130,5 @@ pub mod admin {
 /// For programs that route and retry by themselves.
 pub mod transport {
     #[doc(inline)]
-    pub use client::{NodeStreams, PendingReceipt, PendingResponse, Scratch, Unanswered, UnansweredCause, ViewWatch};
+    pub use client::{NodeStreams, PendingResponse, Scratch, Unanswered, UnansweredCause, ViewWatch};
 }

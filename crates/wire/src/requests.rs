@@ -207,6 +207,11 @@ impl ClientOperation {
         }
     }
 
+    /// As [`RangeRead::partitions`], if it reads a range.
+    pub fn partitions_of_range(&self) -> &[(PartitionId, Seq)] {
+        if let ClientOperation::ReadRange(read) = self { &read.partitions } else { &[] }
+    }
+
     /// P71 (settled retries): an attempt may have taken effect, so the next ones must settle whether it did.
     pub fn answer_was_lost(&mut self) {
         if let ClientOperation::Transact(_, _, log, ..) = self {

@@ -43,3 +43,6 @@ pub const FORWARD_MAX: Duration = Duration::from_secs(5);
 pub const JOIN_ANSWER_MAX: Duration = Duration::from_secs(6);
 const _: () = assert!(fits(1, COMMIT_WAIT_MAX, FORWARD_MAX), "the leader's reason would not reach the caller");
 const _: () = assert!(fits(1, FORWARD_MAX, JOIN_ANSWER_MAX), "the caller would give up before the viewleader");
+
+/// A node is *distant* if a round trip to it takes longer than this. Clients and nodes then spend a message to save a round trip.
+pub const DISTANT_FROM: Duration = Duration::from_millis(1);

@@ -1,6 +1,7 @@
 //! Sends one request, again and again, until an answer settles it or its time is up.
 //!
-//! The first attempt goes to the partition's primary. If it gets no answer, the next attempt takes a detour through another node,
+//! The first attempt goes to the partition's primary. If a follower is much nearer, it vouches for a read (P17, confirmed reads), and
+//! a write goes through it (P103, early answers). If the attempt gets no answer, the next attempt takes a detour through another node,
 //! which forwards it. After that, primary and detours alternate. A primary that is only busy gets no detour. An attempt whose data is
 //! still travelling is not repeated (P72, travelling data). A new view ends every pause at once.
 //!
@@ -11,8 +12,9 @@ use crate::error::{Error, Unanswered, UnansweredCause};
 use crate::keys::answer::Answer;
 use crate::keys::request_clock::RequestClock;
 use crate::keys::time_limit::TimeLimit;
-use crate::transport::node_stream::{PendingReceipt, is_of_another_cluster};
+use crate::transport::node_stream::is_of_another_cluster;
 use crate::transport::pending::{PendingRequest, Reply, ReplyTo};
+use crate::transport::routes::Vouchers;
 use crate::transport::view_cache::ViewCache;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -31,6 +33,8 @@ const DOUBLINGS_MAX: u32 = 10;
 const BUSY_TIMEOUTS_MAX: u32 = 4;
 /// A node reads the pages of a scan one after the other. Asking again too soon would make it read them twice.
 const PAGE_TIME_FACTOR: u32 = 8;
+/// A longer write goes straight to its primary, where the client sees it travel (P72, travelling data).
+const FORWARDED_BYTES_MAX: usize = 64 << 10;
 /// Keeps deadlines within what an [`Instant`] can represent.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The pauses between attempts. The client sleeps for a random part of each, but at least half.
@@ -61,6 +65,8 @@ pub(crate) struct RetriedRequest<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Target {
     Primary,
+    /// Only for the attempt that is under way.
+    NearFollower(NodeId),
     /// The node that an answer named as primary.
     Hinted(NodeId),
     /// A node that forwards the request.
@@ -71,7 +77,7 @@ enum Target {
 struct Attempt {
     reply: oneshot::Receiver<Reply>,
     /// P17 (confirmed reads): a follower's word that the primary's term is still the newest.
-    receipt: Option<PendingReceipt>,
+    receipt: Option<Vouchers>,
 }
 
 /// What to do after an attempt.
@@ -155,13 +161,19 @@ impl<'a> RetriedRequest<'a> {
         if self.may_have_happened {
             self.operation.answer_was_lost();
         }
-        let operation = Some(self.operation.to_wire());
+        let operation = self.operation.to_wire();
         // A new view can't be installed while `routes` is borrowed. It will therefore find this request, and fail it if
         // the partition has moved.
         let routes = self.views.routes();
         let to_primary = routes.primary(self.partition)?;
         let (node, stream) = match self.target {
-            Target::Primary => to_primary,
+            Target::Primary | Target::NearFollower(_) => {
+                let may_detour = self.operation.changes() && !(self.timeouts > 0 || self.may_have_happened);
+                let near = may_detour.then(|| routes.near_follower(self.partition, now)).flatten();
+                let near = near.filter(|_| operation.encoded_len() <= FORWARDED_BYTES_MAX);
+                self.target = near.map_or(Target::Primary, |(node, _)| Target::NearFollower(node));
+                near.unwrap_or(to_primary)
+            }
             Target::Hinted(node) => routes.stream(node).map_or(to_primary, |stream| (node, stream)),
             Target::Detour => {
                 // Every second attempt is a detour, and each detour tries the next node.
@@ -169,11 +181,12 @@ impl<'a> RetriedRequest<'a> {
                 routes.detour(to_primary.0, detour_number).unwrap_or(to_primary)
             }
         };
-        let is_first_read = self.attempts == 0 && matches!(self.operation, ClientOperation::Get(_));
-        let preference = if is_first_read { stream.preference() } else { None };
-        let (term, receipt) = preference.and_then(|prefer| routes.ask_for_receipt(self.partition, prefer, now)).unzip();
-        let vouched_term = term.unwrap_or_default().0;
-        let request = v1::Request { timeout_ms: remaining_ms, vouched_term, operation, ..Default::default() };
+        let is_first_read = self.attempts == 0 && !self.operation.changes();
+        let receipt = is_first_read.then(|| routes.ask_for_receipts(self.partition, &self.operation, now)).flatten();
+        let (vouched_term, vouched_map) = receipt.as_ref().map_or((0, 0), |it| (it.term.0, it.map_digest));
+        let operation = Some(operation);
+        let request =
+            v1::Request { timeout_ms: remaining_ms, vouched_term, vouched_map, operation, ..Default::default() };
         self.attempts += 1;
         self.sent_to = Some((node, routes.view.epoch));
         let routed = Some((self.partition, routes.view.epoch));
@@ -231,6 +244,9 @@ impl<'a> RetriedRequest<'a> {
         let answer = match response.result {
             Some(Wire::Error(error)) if response.ended_lease != 0 => Ok(Answer::LeaseEnded(error.message)),
             Some(Wire::Error(error)) => {
+                if self.target == Target::NearFollower(NodeId(response.node)) {
+                    self.rest_near_follower();
+                }
                 let (code, hint) = (ErrorCode::from_number(error.code), NodeId(response.primary_hint));
                 return self.handle_error(code, error.message, hint, response.server_time_ms);
             }
@@ -318,6 +334,15 @@ impl<'a> RetriedRequest<'a> {
         serves && self.timeouts < BUSY_TIMEOUTS_MAX
     }
 
+    /// The latest attempt has failed. If it went through a follower, that may be cut off from the primary.
+    fn rest_near_follower(&self) {
+        if let Target::NearFollower(node) = self.target
+            && let Some(stream) = self.views.routes().stream(node)
+        {
+            stream.rest();
+        }
+    }
+
     fn handle_no_answer(&mut self, unanswered: &Unanswered) -> Next {
         if unanswered.may_have_arrived {
             self.note_lost_answer();
@@ -328,9 +353,10 @@ impl<'a> RetriedRequest<'a> {
             return Next::RetryNow;
         }
         self.views.request_refresh();
+        self.rest_near_follower();
         self.target = match (self.target, unanswered.cause) {
             // Either node may be the one that can't be reached, so they alternate.
-            (Target::Detour, _) => Target::Primary,
+            (Target::Detour | Target::NearFollower(_), _) => Target::Primary,
             (_, UnansweredCause::TimedOut) if self.is_primary_busy() => Target::Primary,
             _ => Target::Detour,
         };

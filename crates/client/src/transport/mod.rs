@@ -4,6 +4,7 @@
 mod address_cache;
 mod batch_pacer;
 mod batch_size;
+pub(crate) mod distance;
 pub(crate) mod hedged_call;
 pub(crate) mod leaders;
 pub(crate) mod node_stream;

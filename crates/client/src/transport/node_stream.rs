@@ -11,6 +11,7 @@
 use crate::error::{Unanswered, UnansweredCause};
 use crate::transport::batch_pacer::{BatchPacer, WAIT_MAX};
 use crate::transport::batch_size::batch_length;
+use crate::transport::distance::Distance;
 use crate::transport::pending::{PendingRequest, PendingRequests};
 use crate::transport::receipts::{Prefer, Receipts};
 use crate::transport::transit::{SharedLine, Transit};
@@ -34,6 +35,7 @@ use types::receipt::NeededReceipt;
 use types::{Epoch, ErrorCode, NodeId, PartitionId};
 use wire::connection::{endpoint, root_cause, status_text};
 use wire::sender::signed;
+use wire::timing::DISTANT_FROM;
 use wire::v1::kv_client::KvClient;
 use wire::{Connector, v1};
 
@@ -84,6 +86,8 @@ struct Shared {
     address: String,
     context: Arc<StreamContext>,
     state: Mutex<State>,
+    /// Follows the state's distance, so that a request to a near node needs no lock to find that out.
+    is_distant: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -96,6 +100,7 @@ struct State {
     pending: PendingRequests,
     pacer: BatchPacer,
     receipts: Receipts,
+    distance: Distance,
     line: Line,
     transit: Transit,
     /// The last request that was given up as late, and when it began. Its answer still tells how long answers take.
@@ -110,31 +115,27 @@ struct State {
 
 impl State {
     fn has_batch(&self) -> bool {
-        !self.outbox.is_empty() || self.receipts.need_batch()
+        !self.outbox.is_empty() || self.receipts.need_batch() || self.distance.needs_batch()
     }
 }
 
 /// P17 (confirmed reads): a follower's receipt on its way.
 #[derive(Debug)]
-pub struct PendingReceipt {
+pub(crate) struct PendingReceipt {
     shared: Arc<Shared>,
     needed: NeededReceipt,
 }
 
 impl PendingReceipt {
     /// Whether it confirms the read. Ready soon, even if the follower is silent.
-    pub fn poll_confirms(&self, context: &mut Context<'_>) -> Poll<bool> {
-        self.shared.lock().receipts.poll(self.needed, context.waker())
-    }
-
     pub(crate) async fn confirms(&self) -> bool {
-        poll_fn(|context| self.poll_confirms(context)).await
+        poll_fn(|context| self.shared.lock().receipts.poll(self.needed, context.waker())).await
     }
 }
 
 impl NodeStream {
     pub(crate) fn new(address: String, context: Arc<StreamContext>) -> NodeStream {
-        let shared = Arc::new(Shared { address, context, state: Mutex::default() });
+        let shared = Arc::new(Shared { address, context, state: Mutex::default(), is_distant: AtomicBool::new(false) });
         NodeStream { shared }
     }
 
@@ -173,6 +174,30 @@ impl NodeStream {
         }
         self.shared.context.request_added();
         Some(PendingReceipt { shared: self.shared.clone(), needed })
+    }
+
+    pub(crate) fn is_distant(&self) -> bool {
+        self.shared.is_distant.load(Ordering::Relaxed)
+    }
+
+    /// The round trip to the node, if that is known and the node is not resting. Keeps it current, and connects for that.
+    pub(crate) fn distance(&self, now: Instant) -> Option<Duration> {
+        let (round_trip, sender) = {
+            let mut state = self.shared.lock();
+            let must_send = state.distance.refresh(now);
+            if must_send {
+                self.shared.connect(&mut state);
+            }
+            let is_usable = !state.distance.is_resting(now) && !state.line.is_relayed();
+            (state.distance.round_trip().filter(|_| is_usable), state.sender.take_if(|_| must_send))
+        };
+        sender.into_iter().for_each(Waker::wake);
+        round_trip
+    }
+
+    /// The node has failed to forward a request, so the next ones go straight to their primaries.
+    pub(crate) fn rest(&self) {
+        self.shared.lock().distance.rest(Instant::now());
     }
 
     pub(crate) fn has_served_within(&self, time: Duration) -> bool {
@@ -246,6 +271,7 @@ impl Shared {
         let unsent: BTreeSet<u64> = state.outbox.iter().map(|request| request.number).collect();
         let sent = state.pending.numbers().filter(|number| !unsent.contains(number)).collect();
         (state.is_connected, state.pacer) = (false, BatchPacer::default());
+        state.distance.forget();
         self.connect(&mut state);
         state.sender.take().into_iter().for_each(Waker::wake);
         sent
@@ -268,6 +294,7 @@ impl Shared {
             state.sender.take().into_iter().for_each(Waker::wake);
             state.pacer = BatchPacer::default();
             state.receipts.give_up();
+            state.distance.forget();
             let unsent: Vec<PendingRequest> = std::mem::take(&mut state.outbox)
                 .iter()
                 .filter_map(|request| state.pending.take(request.number))
@@ -338,6 +365,8 @@ impl Shared {
             }
             if let Some(receipt) = batch.receipt {
                 state.receipts.arrived(receipt, now);
+                state.distance.arrived(receipt.batch, now);
+                self.is_distant.store(state.distance.round_trip() > Some(DISTANT_FROM), Ordering::Relaxed);
             }
             if state.has_batch() { state.sender.take() } else { None }
         };
@@ -445,6 +474,10 @@ impl Stream for Outbound {
         let cluster = shared.context.cluster.get().cloned().unwrap_or_default();
         let mut batch = v1::RequestBatch { cluster, requests, ..Default::default() };
         state.receipts.number(&mut batch, now);
+        // Nodes know their distances from their own streams.
+        if shared.context.ways.get().is_some() {
+            batch.awaits_receipt |= state.distance.sent(batch.number, in_flight > 0 || count > 1, now);
+        }
         Poll::Ready(Some(batch))
     }
 }

@@ -1,9 +1,8 @@
 //! The streams to all nodes, by address, and the task that fails requests whose deadline has passed.
 
 use crate::error::{Unanswered, UnansweredCause};
-use crate::transport::node_stream::{NodeStream, PendingReceipt, StreamContext};
+use crate::transport::node_stream::{NodeStream, StreamContext};
 use crate::transport::pending::{PendingRequest, Reply, ReplyTo};
-use crate::transport::receipts::Prefer;
 use crate::transport::transit::SharedLine;
 use crate::transport::ways::Ways;
 use std::collections::BTreeMap;
@@ -14,8 +13,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use types::access::Sender;
-use types::receipt::confirming_follower;
-use types::{ClusterId, Epoch, PartitionId, Term, View};
+use types::{ClusterId, Epoch, PartitionId, View};
 use wire::{Connector, v1};
 
 /// How often deadlines are checked: one check for all requests is cheaper than a timer for each.
@@ -141,20 +139,6 @@ impl NodeStreams {
             let has_moved = |partition| view.primary(partition).is_none_or(|node| node.address != stream.address());
             stream.fail_moved(view.epoch, has_moved);
         }
-    }
-
-    /// P17 (confirmed reads), for the partition's primary: asks a follower for a receipt that will vouch for the term in
-    /// `view`, unless that would not pay. `map_digest` is that of the view.
-    pub fn ask_for_receipt(
-        &self,
-        view: &View,
-        map_digest: u64,
-        partition: PartitionId,
-    ) -> Option<(Term, PendingReceipt)> {
-        let configuration = view.configuration(partition)?;
-        let follower = view.nodes.get(&confirming_follower(configuration)?).filter(|follower| follower.alive)?;
-        let stream = lock(&self.inner.streams).get(follower.address.as_str())?.clone();
-        Some((configuration.term, stream.ask_for_receipt(follower.id, map_digest, Prefer::Throughput, Instant::now())?))
     }
 
     /// Closes the streams to all addresses for which `keep` is false.

@@ -1,7 +1,7 @@
 //! P100 (glances): a partition's part in a read of a range, if the primary's memory has all that it needs.
 
 use super::Primary;
-use crate::effect::Answer;
+use crate::answer::Answer;
 use crate::local_replica::LocalReplica;
 use crate::state::State;
 use bytes::Bytes;
@@ -21,6 +21,10 @@ impl Primary {
         at: Seq,
     ) -> Option<RangePart> {
         if !self.is_serving || query.snapshot.is_some() || query.is_draft || query.kind != RecordKind::User {
+            return None;
+        }
+        // P103 (early answers).
+        if self.awaited_by_query(local, query) > local.data.committed {
             return None;
         }
         let empty = |resume| RangePart::new(local.partition, local.data.empty_page(resume));

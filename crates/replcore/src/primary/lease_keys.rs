@@ -41,7 +41,7 @@ impl Primary {
                 deletion.is_done = keys.is_empty();
                 if deletion.is_done {
                     let kind = ReadKind::KeysGone { lease, seen: local.data.log.last().seq };
-                    self.reads.push(WaitingRead { handle: None, kind });
+                    self.reads.push(WaitingRead::without_client(kind));
                 } else {
                     // Locked keys stay. The event that unlocks them is followed by another flush.
                     self.append_expiry(local, state, keys)?;

@@ -6,6 +6,7 @@
 //! - `mutations.rs`: evaluates writes and appends them
 //! - `replication.rs`: sends entries to the followers and commits them
 //! - `reads.rs`: confirms reads and answers them
+//! - `early_answers.rs`: answers through a distant follower before the commit, and lets later reads wait for that
 //! - `scans.rs` with `pages.rs` and `gaps.rs`, `key_expiry.rs`, `fencing.rs`, `transactions/`: what clients can do beyond single writes and reads
 //! - `glance.rs` with `names.rs`: answers some reads of ranges from memory
 //! - `range_snapshots/`: keeps old values for readers that need a range as it was
@@ -14,6 +15,7 @@
 //! - `filling.rs`, `snapshot_sender.rs`: fill replicas that need more than the log
 
 mod admission;
+mod early_answers;
 mod expired_keys;
 mod fence_records;
 pub(crate) mod fencing;
@@ -36,8 +38,9 @@ mod scans;
 pub(crate) mod snapshot_sender;
 pub(crate) mod transactions;
 
+use crate::answer::Answer;
 use crate::delays::Patience;
-use crate::effect::{Answer, Effect, RequestHandle};
+use crate::effect::{Effect, RequestHandle};
 use crate::event::Event;
 use crate::local_replica::LocalReplica;
 use crate::message::Body;
@@ -71,6 +74,7 @@ pub(crate) struct Primary {
     /// Clients that wait for a commit, in the order of the log.
     writes: VecDeque<PendingWrite>,
     uncommitted_bytes: usize,
+    early: EarlyAnswers,
     reads: ReadQueue,
     scans: Scans,
     names: Names,
@@ -97,6 +101,15 @@ struct PendingWrite {
     outcome: Outcome,
 }
 
+/// P103 (early answers).
+#[derive(Clone, Hash, Debug, Default)]
+struct EarlyAnswers {
+    /// The entries up to here have had their chance.
+    examined: Seq,
+    /// A client may know that the log is committed through this entry.
+    through: Seq,
+}
+
 /// What the deletion of a lease's keys waits for, before it looks for more.
 #[derive(Clone, Hash, Debug)]
 struct Deletion {
@@ -115,6 +128,15 @@ enum Outcome {
     Transaction(TransactionOutcome),
 }
 
+impl Outcome {
+    fn into_answer(self, durable_on: u32, term: Term) -> Answer {
+        match self {
+            Outcome::Write(outcome) => Answer::Written { outcome, durable_on, term },
+            Outcome::Transaction(outcome) => Answer::Transacted { outcome, durable_on, term, is_logged: true },
+        }
+    }
+}
+
 impl Primary {
     /// P16 (starting a term): appends the first entry. The log contains everything that can have been committed before.
     pub(crate) fn start(local: &mut LocalReplica, term: Term, first: Batch) -> Primary {
@@ -131,6 +153,7 @@ impl Primary {
             flushed,
             writes: VecDeque::new(),
             uncommitted_bytes: 0,
+            early: EarlyAnswers::default(),
             reads: ReadQueue::default(),
             scans: Scans::default(),
             names: Names::default(),
@@ -199,6 +222,11 @@ impl Primary {
             Event::NewPrimaries { partitions } => self.repeat_transactions(local, |it| partitions.contains(&it)),
             Event::Read { handle, key } => self.on_read(local, handle, ReadKind::Key(key)),
             Event::VouchedRead { handle, key, term } => self.on_vouched_read(local, state, handle, key, term)?,
+            Event::Vouched { term, request } => {
+                let handle = request.request();
+                self.on_event(local, state, *request)?;
+                self.skip_round(local, state, handle, term)?;
+            }
             Event::ReadKeys { handle, keys } => self.on_read(local, handle, ReadKind::Keys(keys)),
             Event::ReadPage { handle, query } => self.on_read(local, handle, ReadKind::Page(Box::new(query))),
             Event::CheckRange { handle, listed } => self.on_read(local, handle, ReadKind::Check(listed, None)),
@@ -299,6 +327,7 @@ impl Primary {
         self.run_unlocked(local, state)?;
         self.open_snapshots(local, state)?;
         self.send_due_votes(local);
+        self.answer_early(local, state);
         self.save_old_values(local, state)
     }
 

@@ -7,7 +7,8 @@
 //! read, too. It also waits until everything that it is based on is committed.
 
 use super::range_snapshots::Opening;
-use crate::effect::{Answer, RequestHandle};
+use crate::answer::Answer;
+use crate::effect::RequestHandle;
 use crate::outbox::Outbox;
 use crate::transaction_message::TransactionBody;
 use bytes::Bytes;
@@ -20,6 +21,8 @@ pub(super) struct WaitingRead {
     /// The client's request. `None` if the answer goes to another partition, or to the viewleaders.
     pub(super) handle: Option<RequestHandle>,
     pub(super) kind: ReadKind,
+    /// It is answered once this entry is committed.
+    pub(super) awaits: Seq,
 }
 
 /// What is read, or will be answered.
@@ -61,7 +64,11 @@ impl ReadKind {
 
 impl WaitingRead {
     pub(super) fn new(handle: RequestHandle, kind: ReadKind) -> WaitingRead {
-        WaitingRead { handle: Some(handle), kind }
+        WaitingRead { handle: Some(handle), kind, awaits: Seq(0) }
+    }
+
+    pub(super) fn without_client(kind: ReadKind) -> WaitingRead {
+        WaitingRead { handle: None, kind, awaits: Seq(0) }
     }
 
     /// Answers with `refusal`. P29 (honest outcomes): if the request is known to have been appended, its outcome is
@@ -100,6 +107,13 @@ impl ReadQueue {
     pub(super) fn push(&mut self, read: WaitingRead) {
         self.new.push(read);
         self.count += 1;
+    }
+
+    /// Takes back the read that has just been pushed for this request.
+    pub(super) fn pop(&mut self, handle: RequestHandle) -> Option<WaitingRead> {
+        let read = self.new.pop_if(|read| read.handle == Some(handle))?;
+        self.count -= 1;
+        Some(read)
     }
 
     /// The number of waiting reads.

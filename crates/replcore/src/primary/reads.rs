@@ -6,7 +6,8 @@ use super::follower_progress::FollowerProgress;
 use super::pages::Stored;
 use super::read_queue::{ReadKind, WaitingRead};
 use super::scans::Scan;
-use crate::effect::{Answer, Effect, KeyVersion, RequestHandle};
+use crate::answer::{Answer, KeyVersion};
+use crate::effect::{Effect, RequestHandle};
 use crate::local_replica::LocalReplica;
 use crate::message::Body;
 use crate::state::{State, StateDamaged};
@@ -34,11 +35,12 @@ impl Primary {
         if self.reads.len() + self.scans.len() >= local.settings.reads_waiting_max {
             return local.outbox.reply(handle, Answer::Error(ErrorCode::Overloaded));
         }
-        self.reads.push(WaitingRead::new(handle, kind));
+        // P103 (early answers): a client may know of writes that are not committed here yet.
+        let awaits = self.awaited_by(local, &kind);
+        self.reads.push(WaitingRead { awaits, ..WaitingRead::new(handle, kind) });
     }
 
-    /// P17 (confirmed reads): a read needs no round if a follower vouches for this term. One that has to wait for a lock
-    /// takes the usual way.
+    /// P17 (confirmed reads): a read needs no round if a follower vouches for this term.
     pub(super) fn on_vouched_read(
         &mut self,
         local: &mut LocalReplica,
@@ -51,12 +53,41 @@ impl Primary {
             if state.has_room_for_answer(handle) { self.read_vouched(local, state, &key, vouched) } else { None };
         match answer {
             Some(answer) => local.outbox.reply(handle, answer?),
-            None => self.on_read(local, handle, ReadKind::Key(key)),
+            None => {
+                if self.is_vouched(vouched) {
+                    self.read_early(local, state, handle, &key);
+                }
+                self.on_read(local, handle, ReadKind::Key(key));
+                self.skip_round(local, state, Some(handle), vouched)?;
+            }
         }
         Ok(())
     }
 
-    /// The answer to a read for which a follower vouches. `None` if the read has to take the usual way.
+    fn is_vouched(&self, vouched: Term) -> bool {
+        vouched == self.term
+    }
+
+    /// P17 (confirmed reads): if the request has just become a read, that is confirmed by the follower's word.
+    pub(super) fn skip_round(
+        &mut self,
+        local: &mut LocalReplica,
+        state: &dyn State,
+        handle: Option<RequestHandle>,
+        vouched: Term,
+    ) -> Result<(), StateDamaged> {
+        let Some(read) = handle.filter(|_| self.is_vouched(vouched)).and_then(|it| self.reads.pop(it)) else {
+            return Ok(());
+        };
+        match self.answer_read(local, state, &read)? {
+            ReadStatus::Answered => {}
+            ReadStatus::Uncommitted => self.reads.put_back(vec![read], Vec::new()),
+            ReadStatus::Locked => self.reads.put_back(Vec::new(), vec![read]),
+        }
+        Ok(())
+    }
+
+    /// The answer to a read for which a follower vouches. `None` if the read has to wait.
     fn read_vouched(
         &self,
         local: &LocalReplica,
@@ -65,7 +96,8 @@ impl Primary {
         vouched: Term,
     ) -> Option<Result<Answer, StateDamaged>> {
         // P22 (lock lifetime): the locks count at the moment when the state is read.
-        let is_ready = self.is_serving && vouched == self.term && !self.transactions.locks.hides(key);
+        let is_ready = self.is_serving && self.is_vouched(vouched) && !self.transactions.locks.hides(key);
+        let is_ready = is_ready && self.awaited_by_key(local, key) <= local.data.committed;
         match is_ready.then(|| self.committed_ttl(local, state, key))? {
             Ok(Ttl::Running) => Some(read_key(local, state, key)),
             // P31 (expired keys).
@@ -135,6 +167,9 @@ impl Primary {
         state: &dyn State,
         read: &WaitingRead,
     ) -> Result<ReadStatus, StateDamaged> {
+        if read.awaits > local.data.committed {
+            return Ok(ReadStatus::Uncommitted);
+        }
         let keys = read.kind.keys();
         // P22 (lock lifetime): the locks count at the moment when the state is read.
         if keys.iter().any(|key| self.transactions.locks.hides(key)) {

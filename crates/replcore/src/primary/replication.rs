@@ -1,10 +1,10 @@
 //! Replication: sends entries to the followers, counts their votes, commits, and repeats what gets lost.
 
+use super::Primary;
 use super::filling::is_log_overlong;
 use super::follower_progress::{Filling, FollowerProgress, InFlight};
-use super::{Outcome, Primary};
 use crate::delays::Delays;
-use crate::effect::{Answer, Effect};
+use crate::effect::Effect;
 use crate::local_replica::LocalReplica;
 use crate::message::Body;
 use crate::wal_record::PersistRecord;
@@ -190,12 +190,7 @@ impl Primary {
         self.key_expiry.on_commit(by_majority, &mut local.outbox);
         while let Some(write) = self.writes.pop_front_if(|write| write.seq <= by_majority) {
             let durable_on = on_disk.iter().filter(|seq| **seq >= write.seq).count() as u32;
-            let term = self.term;
-            let answer = match write.outcome {
-                Outcome::Write(outcome) => Answer::Written { outcome, durable_on, term },
-                Outcome::Transaction(outcome) => Answer::Transacted { outcome, durable_on, term, is_logged: true },
-            };
-            local.outbox.reply(write.handle, answer);
+            local.outbox.reply(write.handle, write.outcome.into_answer(durable_on, self.term));
         }
         local.data.commit_through(by_majority);
         self.names.on_commit(&local.data, local.settings.names_bytes_max);

@@ -9,7 +9,7 @@ use crate::message::PromiseCount;
 use crate::replica::{Replica, Role};
 use crate::state::State;
 use bytes::Bytes;
-use types::{NodeId, PartitionId, RangePart, RangeQuery, Seq};
+use types::{NodeId, PartitionId, RangePart, RangeQuery, Seq, Term};
 
 /// The held answers to one query.
 #[derive(Debug)]
@@ -47,12 +47,21 @@ impl Glances {
 
     /// Reads a replica's part, with `at` as in [`Event::read_range`](crate::Event::read_range). Returns how many keys that has
     /// counted, or `None` if the partition has to take the usual way. All calls must come before the next [`NodeRounds::begin`].
-    pub fn take(&mut self, replica: &mut Replica, state: &dyn State, at: Seq, rounds: &mut NodeRounds) -> Option<u64> {
+    /// A part needs no question if a follower has `vouched` for its term.
+    pub fn take(
+        &mut self,
+        replica: &mut Replica,
+        state: &dyn State,
+        at: Seq,
+        vouched: Option<Term>,
+        rounds: &mut NodeRounds,
+    ) -> Option<u64> {
         let Replica { role: Role::Primary(primary), local, .. } = replica else { return None };
         let part = primary.glance(local, state, (&self.query, &self.bounds), at)?;
         let (voters, lacks) = primary.voters();
+        let lacks = if vouched == Some(primary.term()) { 0 } else { lacks };
         let mut peers = 0_u64;
-        for node in voters.filter(|node| local.is_up(*node)) {
+        for node in voters.filter(|node| lacks > 0 && local.is_up(*node)) {
             let promises = rounds.confirmed_at(node, local.partition, primary.term())?;
             let place = self.peers.iter().position(|peer| peer.node == node).unwrap_or_else(|| {
                 self.peers.push(Peer { node, promises, round: rounds.next_round(node) });

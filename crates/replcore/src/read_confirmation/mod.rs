@@ -5,7 +5,8 @@
 //! 2. **One follower vouches for the term,** if the two are a majority. It does so when it forwards the read, or in a receipt
 //!    to the client: see [`vouching`].
 //!
-//! [`Event::read`] chooses between them. A read that has to wait for a lock follows the first rule anyway.
+//! [`Event::vouched`] chooses between them. An answer that rests on later news, from other partitions or from the viewleaders, follows the
+//! first rule anyway: the term must still be the newest after that news.
 
 mod glances;
 mod node_rounds;
@@ -13,19 +14,19 @@ mod vouching;
 
 pub use glances::Glances;
 pub use node_rounds::{CountAnswer, NodeRounds};
-pub use vouching::{VouchingNode, believed_term};
+pub use vouching::{VouchingNode, believed};
 
-use crate::effect::RequestHandle;
 use crate::event::Event;
-use bytes::Bytes;
 use types::Term;
 
 impl Event {
-    /// The event for a client's read. `vouched` comes from [`believed_term`].
-    pub fn read(handle: RequestHandle, key: Bytes, vouched: Option<Term>) -> Event {
-        match vouched {
-            Some(term) => Event::VouchedRead { handle, key, term },
-            None => Event::Read { handle, key },
+    /// This request, for which a follower may vouch. `term` comes from [`believed`].
+    #[must_use]
+    pub fn vouched(self, term: Option<Term>) -> Event {
+        match (self, term) {
+            (request, None) => request,
+            (Event::Read { handle, key }, Some(term)) => Event::VouchedRead { handle, key, term },
+            (request, Some(term)) => Event::Vouched { term, request: Box::new(request) },
         }
     }
 }

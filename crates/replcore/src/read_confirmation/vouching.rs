@@ -39,9 +39,9 @@ impl VouchingNode {
     }
 }
 
-/// The term that a request names, if the primary believes it. Without the viewleaders it does not: a removed user could
+/// The terms that a request names, if the primary believes them. Without the viewleaders it does not: a removed user could
 /// otherwise go on reading at a node that is cut off, by vouching for its old term herself.
-pub fn believed_term(named: Option<Term>, hears_viewleaders: bool) -> Option<Term> {
+pub fn believed<Terms>(named: Option<Terms>, hears_viewleaders: bool) -> Option<Terms> {
     named.filter(|_| hears_viewleaders)
 }
 

@@ -41,7 +41,7 @@ fn count(prefix: &'static str) -> RangeQuery {
 
 fn glance(alone: &mut Alone, query: RangeQuery) -> Option<RangePart> {
     let mut glances = Glances::new(query);
-    glances.take(&mut alone.replica, &Unread, Seq(0), &mut NodeRounds::default())?;
+    glances.take(&mut alone.replica, &Unread, Seq(0), None, &mut NodeRounds::default())?;
     glances.take_confirmed().pop()
 }
 
@@ -108,7 +108,7 @@ fn a_glance_needs_a_later_count_that_is_unchanged() {
     let (mut node, mut rounds) = (SingleReplica::serving(None), NodeRounds::default());
     let mut take = |rounds: &mut NodeRounds| {
         let mut glances = Glances::new(RangeQuery::position());
-        glances.take(&mut node.replica, &Unread, Seq(0), rounds)?;
+        glances.take(&mut node.replica, &Unread, Seq(0), None, rounds)?;
         assert_eq!(rounds.begin().count(), 2, "both followers are asked");
         Some(glances)
     };
@@ -126,4 +126,17 @@ fn a_glance_needs_a_later_count_that_is_unchanged() {
         assert_eq!(glances.on_counted(NodeId(3), round, PromiseCount(promises), &rounds), doubtful);
         assert_eq!(glances.take_confirmed().len(), 1 - doubtful.len());
     }
+}
+
+/// P17 (confirmed reads). Guards against a glance that asks although a follower has vouched, and against one that takes its word for
+/// another term.
+#[test]
+fn a_glance_is_confirmed_at_once_only_in_the_vouched_term() {
+    let mut node = SingleReplica::serving(None);
+    let confirmed = |term| {
+        let mut glances = Glances::new(RangeQuery::position());
+        glances.take(&mut node.replica, &Unread, Seq(0), Some(Term(term)), &mut NodeRounds::default());
+        glances.take_confirmed().len()
+    };
+    assert_eq!([1, 2, 3].map(confirmed), [0, 1, 0]);
 }

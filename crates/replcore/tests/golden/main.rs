@@ -30,6 +30,9 @@ scripts![
     all_or_nothing,
     committed_changes,
     damaged_replica,
+    early_answers,
+    early_answers_and_takeovers,
+    early_votes,
     edits,
     exact_fences,
     exact_fences_in_transactions,
@@ -97,5 +100,6 @@ scripts![
     transactions,
     trimming_idle_logs,
     truncated_requests,
+    vouched_reads,
     writes,
 ];

@@ -14,8 +14,9 @@ use daemon::gate::Principal;
 use dispatcher::memory::{CALLS, Held, REQUESTS};
 use dispatcher::{ResponseSlot, answer_bytes_max, is_repeatable_read};
 use prost::Message;
+use replcore::{Forwarder, Ticket};
 use std::sync::Arc;
-use types::{ErrorCode, Term};
+use types::{ErrorCode, NodeId, Term};
 use wire::convert::cluster_from_wire;
 use wire::requests::ClientOperation;
 use wire::sender::from_sender;
@@ -171,7 +172,8 @@ fn request_bytes(request: &v1::Request) -> usize {
 }
 
 fn decode(request: v1::Request) -> Result<Incoming, (ErrorCode, String)> {
-    let v1::Request { timeout_ms, forwarded, sender, vouched_term, operation, .. } = request;
+    let v1::Request { timeout_ms, forwarded, sender, vouched_term, vouched_map, forwarder, ticket, operation, .. } =
+        request;
     let operation = ClientOperation::from_wire(operation).map_err(|why| (ErrorCode::Invalid, why.to_string()))?;
     let forwarded_for = forwarded.then(|| from_sender(sender)).transpose();
     Ok(Incoming {
@@ -179,5 +181,8 @@ fn decode(request: v1::Request) -> Result<Incoming, (ErrorCode, String)> {
         timeout_ms: if timeout_ms == 0 { TIMEOUT_DEFAULT_MS } else { timeout_ms.min(TIMEOUT_MAX_MS) },
         forwarded_for: forwarded_for.map_err(|why| (ErrorCode::Refused, why.to_string()))?,
         vouched_term: (vouched_term != 0).then_some(Term(vouched_term)),
+        vouched_map: (vouched_map != 0).then_some(vouched_map),
+        forwarder: (forwarded && forwarder != 0)
+            .then_some(Forwarder { node: NodeId(forwarder), ticket: Ticket(ticket) }),
     })
 }

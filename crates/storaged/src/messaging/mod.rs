@@ -5,6 +5,7 @@
 //! - [`reports`]: what the node reports to the viewleaders.
 //! - [`session_state`], [`fencing_tokens`]: what the node has learned from the viewleaders.
 //! - [`promise_counter`], [`voucher`]: the state of the shards that is needed to confirm reads.
+//! - [`tickets`]: forwarded requests that a replica of this node may answer early.
 
 pub(crate) mod apply_scope;
 pub(crate) mod client_request;
@@ -19,4 +20,5 @@ pub(crate) mod reports;
 pub(crate) mod session_state;
 pub(crate) mod shard_inbox;
 pub(crate) mod shard_read;
+pub(crate) mod tickets;
 pub(crate) mod voucher;

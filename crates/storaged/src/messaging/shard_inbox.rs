@@ -7,7 +7,7 @@ use crate::messaging::shard_read::ShardRead;
 use crate::watches::WatchInput;
 use dispatcher::ResponseSlot;
 use engine::Keyspace;
-use replcore::{Event, Message, PersistIndex, TransactionMessage};
+use replcore::{Event, Message, PersistIndex, TransactionMessage, Unsettled};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,8 +63,8 @@ pub(crate) enum ShardInput {
     },
     /// A backup wants all writes to wait for a moment, or to continue, and asks for the last committed entry of each partition.
     HoldWrites { hold: u64, release: bool, answer: oneshot::Sender<HeldWrites> },
-    /// Asks for the transactions whose writes readers are waiting for.
-    HidingAttempts(oneshot::Sender<Vec<AttemptId>>),
+    /// Asks for the writes that readers are waiting for.
+    Unsettled(oneshot::Sender<Vec<Unsettled>>),
     /// From a stream of watches.
     Watch(WatchInput),
     /// Answer the pending requests, then end.

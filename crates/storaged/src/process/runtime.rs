@@ -16,6 +16,7 @@ use crate::messaging::promise_counter::PromiseCounter;
 use crate::messaging::reports::Reports;
 use crate::messaging::session_state::SessionState;
 use crate::messaging::shard_inbox::{ShardHandle, ShardInput, Shards};
+use crate::messaging::tickets::Tickets;
 use crate::messaging::voucher::Voucher;
 use crate::peers::supervisor::PeerStreams;
 use crate::process::own_troubles;
@@ -94,7 +95,7 @@ impl NodeRuntime {
         let clock = Clock::start(&config.environment);
         let outboxes = Arc::new(PeerOutboxes::default());
         let promises = Arc::new(PromiseCounter::new(identity.incarnation));
-        let voucher = Arc::new(Voucher::default());
+        let (voucher, tickets) = (Arc::new(Voucher::default()), Arc::new(Tickets::default()));
         let traffic = Arc::new(PartitionTraffic::new(config.shards));
         let (handles, queues): (Vec<_>, Vec<_>) = (0..config.shards).map(|_| ShardHandle::channel()).unzip();
         let shards = Shards::new(handles);
@@ -125,6 +126,7 @@ impl NodeRuntime {
                 peers: outboxes.clone(),
                 promises: promises.clone(),
                 voucher: voucher.clone(),
+                tickets: tickets.clone(),
                 reports: reports.clone(),
                 traffic: traffic.clone(),
                 session_state: session_state.clone(),
@@ -177,6 +179,7 @@ impl NodeRuntime {
             shards: shards.clone(),
             view: durable_view.subscribe(),
             voucher,
+            tickets,
             reports: reports.clone(),
             traffic,
             session_state,

@@ -9,6 +9,7 @@ use crate::messaging::reply_to::refusal;
 use crate::messaging::reports::Reports;
 use crate::messaging::session_state::SessionState;
 use crate::messaging::shard_inbox::Shards;
+use crate::messaging::tickets::Tickets;
 use crate::messaging::voucher::Voucher;
 use crate::peers::supervisor::PeerStreams;
 use crate::store::compaction::Compactor;
@@ -28,6 +29,7 @@ pub(crate) struct AcceptedNode {
     /// The newest view on disk.
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) voucher: Arc<Voucher>,
+    pub(crate) tickets: Arc<Tickets>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) traffic: Arc<PartitionTraffic>,
     pub(crate) session_state: Arc<SessionState>,

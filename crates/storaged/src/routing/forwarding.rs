@@ -2,9 +2,11 @@
 
 use crate::messaging::outbox::responses;
 use crate::messaging::reply_to::{ReplyTo, refusal};
+use crate::messaging::tickets::Tickets;
 use crate::routing::admission::AcceptedNode;
 use client::{NodeStreams, Unanswered};
 use metrics::{Counter, counter};
+use replcore::Ticket;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -25,12 +27,30 @@ pub(crate) struct Forwarded {
     pub(super) sender: Sender,
     /// P17 (confirmed reads): the term for which this node vouches.
     pub(super) vouched_term: Option<Term>,
+    /// The digest of its map, if it vouches for all partitions of a range.
+    pub(super) vouched_map: Option<u64>,
+}
+
+/// Where the primary's ordinary answer goes.
+enum Recipient {
+    Client(ReplyTo),
+    /// P103 (early answers): to the client, unless it has an answer by then.
+    Ticket(Arc<Tickets>, Ticket),
+}
+
+impl Recipient {
+    fn take(self) -> Option<ReplyTo> {
+        match self {
+            Recipient::Client(reply_to) => Some(reply_to),
+            Recipient::Ticket(tickets, ticket) => tickets.take(ticket),
+        }
+    }
 }
 
 /// Sends a request to the primary that `view` names. That node does not forward it again.
 pub(crate) fn forward(node: &Arc<AcceptedNode>, view: &View, request: Forwarded, reply_to: ReplyTo) {
     static FORWARDED: LazyLock<Counter> = LazyLock::new(|| counter!("storaged_forwarded_total"));
-    let Forwarded { partition, operation, timeout_ms, sender, vouched_term } = request;
+    let Forwarded { partition, operation, timeout_ms, sender, vouched_term, vouched_map } = request;
     let own_id = node.identity.node;
     // The view may have changed while a long batch was routed.
     if let Some(newer) = moved_since(node, view, partition) {
@@ -38,18 +58,31 @@ pub(crate) fn forward(node: &Arc<AcceptedNode>, view: &View, request: Forwarded,
     }
     FORWARDED.increment(1);
     let changes = operation.stamp().is_some();
+    let is_distant = || view.primary(partition).is_some_and(|it| node.reports.round_trips.is_distant(it.id));
+    let takes_early_answer =
+        vouched_term.is_some() && (changes || matches!(operation, ClientOperation::Get(_))) && is_distant();
+    let (forwarder, ticket, recipient) = if takes_early_answer {
+        let ticket = node.tickets.issue(reply_to);
+        (own_id.0, ticket.0, Recipient::Ticket(node.tickets.clone(), ticket))
+    } else {
+        (0, 0, Recipient::Client(reply_to))
+    };
     let request = v1::Request {
         number: 0,
         timeout_ms: timeout_ms.saturating_sub(FORWARDING_MS).max(1),
         forwarded: true,
         sender: to_sender(sender),
         vouched_term: vouched_term.unwrap_or_default().0,
+        vouched_map: vouched_map.unwrap_or_default(),
+        forwarder,
+        ticket,
         operation: Some(operation.to_wire()),
     };
     let answer_max = Duration::from_millis(u64::from(request.timeout_ms + FORWARDING_MS / 2));
     // A weak reference, because the node's streams hold the callback.
     let own = Arc::downgrade(node);
     node.streams.send_to_primary(view, partition, request, answer_max, move |answered| {
+        let Some(reply_to) = recipient.take() else { return };
         reply_to.send_now(match answered {
             Ok(response) => responses::from_wire(response),
             Err(unanswered) => {

@@ -3,13 +3,14 @@
 //! All requests for keys pass here, whatever their protocol, so their permissions are checked here.
 
 use crate::basics::clock::Moment;
-use crate::messaging::client_request::ClientRequest;
+use crate::messaging::client_request::{ClientRequest, Vouched};
 use crate::messaging::reply_to::refusal;
 use crate::messaging::voucher::ViewOnArrival;
 use crate::routing::admission::AcceptedNode;
 use crate::routing::forwarding::Forwarded;
 use daemon::gate::Principal;
 use dispatcher::Response;
+use replcore::Forwarder;
 use types::access::Sender;
 use types::{ErrorCode, Term};
 use wire::requests::ClientOperation;
@@ -22,6 +23,17 @@ pub(crate) struct Incoming {
     pub(crate) forwarded_for: Option<Sender>,
     /// P17 (confirmed reads): the term for which the sender says that a follower vouches.
     pub(crate) vouched_term: Option<Term>,
+    /// The same for all partitions of a range, as the digest of a partition map.
+    pub(crate) vouched_map: Option<u64>,
+    /// P103 (early answers).
+    pub(crate) forwarder: Option<Forwarder>,
+}
+
+impl Incoming {
+    /// A request of this node's own clients.
+    pub(crate) fn new(operation: ClientOperation, timeout_ms: u32) -> Incoming {
+        Incoming { operation, timeout_ms, forwarded_for: None, vouched_term: None, vouched_map: None, forwarder: None }
+    }
 }
 
 pub(crate) enum Route {
@@ -44,7 +56,7 @@ pub(crate) fn route(
     node: &AcceptedNode,
     ViewOnArrival { view, vouching_node }: &ViewOnArrival,
     principal: &Principal,
-    Incoming { operation, timeout_ms, forwarded_for, vouched_term }: Incoming,
+    Incoming { operation, timeout_ms, forwarded_for, vouched_term, vouched_map, forwarder }: Incoming,
     now: Moment,
 ) -> Route {
     let own = node.identity.node;
@@ -84,12 +96,21 @@ pub(crate) fn route(
     };
     if configuration.primary() == Some(own) {
         let deadline = now.after_ms(u64::from(timeout_ms));
-        let vouched_term = replcore::believed_term(vouched_term, node.session_state.has_session());
-        return Route::Here(ClientRequest { partition, operation, deadline, vouched_term, fence_question: None });
+        let vouched = match operation.partitions_of_range() {
+            [] | [_] => vouched_term.map(Vouched::Term),
+            _ => vouched_map.filter(|it| *it == node.voucher.map_digest(view)).map(|_| Vouched::Map(view.clone())),
+        };
+        let vouched = replcore::believed(vouched, node.session_state.has_session());
+        return Route::Here(ClientRequest { vouched, forwarder, ..ClientRequest::new(partition, operation, deadline) });
     }
     if is_forwarded || view.primary(partition).is_none() {
         return refused(Some(partition), ErrorCode::NotPrimary, None);
     }
     let (sender, vouched_term) = (principal.sender(), vouching_node.vouched_term(configuration));
-    Route::Elsewhere(Forwarded { partition, operation, timeout_ms, sender, vouched_term })
+    let vouches_for =
+        |(id, _): &(_, _)| view.configuration(*id).and_then(|it| vouching_node.vouched_term(it)).is_some();
+    let partitions = operation.partitions_of_range();
+    let vouched_map =
+        (partitions.len() > 1 && partitions.iter().all(vouches_for)).then(|| node.voucher.map_digest(view));
+    Route::Elsewhere(Forwarded { partition, operation, timeout_ms, sender, vouched_term, vouched_map })
 }

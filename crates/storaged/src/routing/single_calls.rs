@@ -49,7 +49,7 @@ impl dispatcher::Node for Admission {
         slot: ResponseSlot,
     ) -> BoxFuture<'a, ()> {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);
-        send(self, principal, Incoming { operation, timeout_ms, forwarded_for: None, vouched_term: None }, slot).boxed()
+        send(self, principal, Incoming::new(operation, timeout_ms), slot).boxed()
     }
 
     fn newer_view(&self, than: Epoch) -> BoxFuture<'_, ()> {

@@ -1,6 +1,6 @@
 //! Counts keys, including every write that was acknowledged before the count was requested.
 //!
-//! Reading the engine's counters is not enough. A transaction is acknowledged before its participants have written, and the
+//! Reading the engine's counters is not enough. A write may be acknowledged before its primaries have committed it, and the
 //! engine gets committed changes late, so the count waits for both. Only a partition's primary knows what was acknowledged, so
 //! a node asks the primaries of the partitions that it does not serve itself.
 
@@ -69,10 +69,9 @@ async fn is_busy(requests: &RequestCounts) -> bool {
 
 /// Waits until the engine has every acknowledged write. `None` if the node ends.
 async fn apply_acknowledged(node: &AcceptedNode) -> Option<()> {
-    let hiding =
-        || async { Some(BTreeSet::from_iter(node.shards.ask_all(ShardInput::HidingAttempts).await?.concat())) };
-    let awaited = hiding().await?;
-    while !hiding().await?.is_disjoint(&awaited) {
+    let unsettled = || async { Some(BTreeSet::from_iter(node.shards.ask_all(ShardInput::Unsettled).await?.concat())) };
+    let awaited = unsettled().await?;
+    while !unsettled().await?.is_disjoint(&awaited) {
         tokio::time::sleep(POLL_EVERY).await;
     }
     node.shards.apply_committed(ApplyScope::All).await.map(drop)
@@ -123,7 +122,7 @@ async fn page_of(node: &AcceptedNode, partition: PartitionId, query: RangeQuery)
 /// stays in the node.
 async fn request(node: &AcceptedNode, partition: PartitionId, operation: ClientOperation) -> Option<Answer> {
     let deadline = node.clock.now().after_ms(COUNT_MAX.as_millis() as u64);
-    let request = ClientRequest { partition, operation, deadline, vouched_term: None, fence_question: None };
+    let request = ClientRequest::new(partition, operation, deadline);
     let (slot, response) = ResponseSlot::new(false);
     node.shards.of(partition).send(ShardInput::OwnRequest(slot, request)).await;
     response.await.0.result.ok()

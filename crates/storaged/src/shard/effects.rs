@@ -23,6 +23,7 @@ impl Shard {
                 Effect::Send { to, message } => self.send(to, partition, message),
                 Effect::SendToPartition { partition, message } => self.send_to_partition(partition, message),
                 Effect::Reply { handle, answer } => self.reply(handle, answer),
+                Effect::PassOn { ticket, answer, .. } => self.pass_on(partition, ticket, answer),
                 Effect::ReportActivated { term } => self.context.reports.incidents.activated(partition, term),
                 Effect::ReportStuck { term, unreachable, holder, waited_ticks } => {
                     tracing::warn!(%partition, %term, ?unreachable, ?holder, "the primary makes no progress");

@@ -1,12 +1,13 @@
 //! The applied state of one partition, as its replica reads it in the middle of a step.
 
+use crate::messaging::reports::round_trips::RoundTrips;
 use crate::shard::expiry_timers::SlotTimers;
 use crate::shard::pending_requests::PendingRequests;
 use bytes::Bytes;
 use engine::{Engine, EngineError, Keyspace};
-use replcore::{RequestHandle, State, StateDamaged};
+use replcore::{Forwarder, RequestHandle, State, StateDamaged};
 use std::cell::{Cell, RefCell};
-use types::{Generation, LeaseId, PartitionId, Record, RecordKey, RecordKind, Seq, Time};
+use types::{Generation, LeaseId, NodeId, PartitionId, Record, RecordKey, RecordKind, Seq, Time, View};
 
 /// Page sizes for reading hidden records when a term begins. The shard serves nothing else meanwhile.
 const PAGE_RECORDS: usize = 1024;
@@ -20,6 +21,8 @@ pub(crate) struct PartitionState<'a> {
     /// The requests that wait for answers.
     pending: &'a PendingRequests,
     timers: SlotTimers<'a>,
+    /// Where other partitions are, and how far away.
+    cluster: Option<(&'a View, &'a RoundTrips)>,
     /// Bytes of values that this step has read. Its answers have not reached their clients' queues yet.
     read_bytes: Cell<usize>,
     failure: RefCell<Option<EngineError>>,
@@ -32,7 +35,19 @@ impl<'a> PartitionState<'a> {
         pending: &'a PendingRequests,
         timers: SlotTimers<'a>,
     ) -> PartitionState<'a> {
-        PartitionState { engine, partition, pending, timers, read_bytes: Cell::new(0), failure: RefCell::new(None) }
+        PartitionState {
+            engine,
+            partition,
+            pending,
+            timers,
+            cluster: None,
+            read_bytes: Cell::new(0),
+            failure: RefCell::new(None),
+        }
+    }
+
+    pub(crate) fn in_cluster(self, view: &'a View, round_trips: &'a RoundTrips) -> PartitionState<'a> {
+        PartitionState { cluster: Some((view, round_trips)), ..self }
     }
 
     /// The failure of the whole engine, if a read met one.
@@ -68,6 +83,15 @@ impl State for PartitionState<'_> {
         let has_room = request.reply_to.has_room(self.read_bytes.get());
         request.no_room.set(!has_room);
         has_room
+    }
+
+    fn forwarder(&self, request: RequestHandle) -> Option<Forwarder> {
+        self.pending.get(request)?.forwarder
+    }
+
+    fn distant_primary(&self, partition: PartitionId) -> Option<NodeId> {
+        let (view, round_trips) = self.cluster?;
+        view.configuration(partition)?.primary().filter(|primary| round_trips.is_distant(*primary))
     }
 
     fn time(&self) -> Time {

@@ -8,7 +8,7 @@ use crate::messaging::client_request::ClientRequest;
 use crate::messaging::reply_to::ReplyTo;
 use crate::messaging::reports::request_counts::Answered;
 use bytes::Bytes;
-use replcore::RequestHandle;
+use replcore::{Forwarder, RequestHandle};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use types::PartitionId;
@@ -19,6 +19,7 @@ pub(crate) struct PendingRequest {
     pub(crate) reply_to: ReplyTo,
     pub(crate) partition: PartitionId,
     pub(crate) deadline: Moment,
+    pub(crate) forwarder: Option<Forwarder>,
     /// For the counts of answered requests.
     pub(crate) arrived: Answered,
     /// The keys to read, if the request is a read that can be given back to its client's stream.
@@ -155,6 +156,7 @@ mod tests {
             deadline: Moment(deadline),
             arrived: Answered::begin(&ClientOperation::Get(Bytes::new()), PartitionId(0)),
             reads: None,
+            forwarder: None,
             no_room: Cell::new(false),
         }
     }

@@ -180,6 +180,7 @@ impl Bench {
             peers: Arc::default(),
             promises: Arc::new(PromiseCounter::new(Incarnation(1))),
             voucher: Arc::default(),
+            tickets: Arc::default(),
             reports: reports.clone(),
             traffic: Arc::new(PartitionTraffic::new(1)),
             session_state: Arc::default(),

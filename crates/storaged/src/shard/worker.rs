@@ -12,6 +12,7 @@ use crate::messaging::reply_to::ReplyTo;
 use crate::messaging::reports::Reports;
 use crate::messaging::session_state::SessionState;
 use crate::messaging::shard_inbox::{Completion, ShardInput, Shards};
+use crate::messaging::tickets::Tickets;
 use crate::messaging::voucher::Voucher;
 use crate::shard::burst_output::BurstOutput;
 use crate::shard::catch_up::CatchUp;
@@ -76,6 +77,7 @@ pub(crate) struct ShardContext {
     pub(crate) peers: Arc<PeerOutboxes>,
     pub(crate) promises: Arc<PromiseCounter>,
     pub(crate) voucher: Arc<Voucher>,
+    pub(crate) tickets: Arc<Tickets>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) traffic: Arc<PartitionTraffic>,
     pub(crate) session_state: Arc<SessionState>,
@@ -276,8 +278,8 @@ impl Shard {
                 // The backup may have gone.
                 let _gone = answer.send(reply);
             }
-            ShardInput::HidingAttempts(answer) => {
-                let _gone = answer.send(self.replicas.iter().flat_map(|it| it.replica.hiding_attempts()).collect());
+            ShardInput::Unsettled(answer) => {
+                let _gone = answer.send(self.replicas.iter().flat_map(|it| it.replica.unsettled()).collect());
             }
             ShardInput::Watch(input) => self.watches.on_input(input),
             ShardInput::Stop => {
@@ -326,7 +328,8 @@ impl Shard {
             partition,
             self.requests.pending(),
             self.expiry.timers.of(slot, &self.context.clock),
-        );
+        )
+        .in_cluster(&self.context.view, &self.context.reports.round_trips);
         let confirmed_before = hosted.replica.confirms_from();
         let was_out_of_service = hosted.replica.is_out_of_service();
         hosted.replica.step(event, &state, &mut self.effects);

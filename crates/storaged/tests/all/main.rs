@@ -5,6 +5,7 @@
 mod backup_watches;
 mod clocks;
 mod cluster;
+mod distances;
 mod fencing;
 mod forwarding;
 mod http;

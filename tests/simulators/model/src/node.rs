@@ -3,8 +3,8 @@
 use crate::fingerprint::hash_of;
 use bytes::Bytes;
 use replcore::{
-    MalformedRecord, NodeRounds, PersistIndex, PersistRecord, PromiseCount, Recovery, Replica, Settings, State,
-    StateDamaged,
+    Forwarder, MalformedRecord, NodeRounds, PersistIndex, PersistRecord, PromiseCount, Recovery, Replica,
+    RequestHandle, Settings, State, StateDamaged, Ticket,
 };
 use std::sync::Arc;
 use types::{EntryId, Epoch, Generation, Incarnation, NodeId, PartitionId, Record, RecordKey, RecordKind, Term, View};
@@ -31,11 +31,23 @@ pub struct Node {
 }
 
 /// The engine is empty forever. The replica finds everything in memory.
-pub(crate) struct EmptyState;
+#[derive(Default)]
+pub(crate) struct EmptyState {
+    /// P103 (early answers): the node that has forwarded all requests. Their tickets are their handles.
+    pub(crate) forwarder: Option<NodeId>,
+}
 
 impl State for EmptyState {
     fn get(&self, _: Generation, _: &RecordKey) -> Result<Option<Record>, StateDamaged> {
         Ok(None)
+    }
+
+    fn may_have_expired(&self, _: &Bytes) -> bool {
+        false
+    }
+
+    fn forwarder(&self, request: RequestHandle) -> Option<Forwarder> {
+        Some(Forwarder { node: self.forwarder?, ticket: Ticket(request.0) })
     }
 
     fn list(&self, _: Generation, _: RecordKind) -> Result<Vec<(Bytes, Record)>, StateDamaged> {

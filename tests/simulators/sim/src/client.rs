@@ -252,6 +252,7 @@ impl Client {
         let partitions =
             types::PartitionCount::new(ctx.plan.partitions).expect("a plan's partitions are a power of two");
         let mut partition = partitions.partition_of(&open.key);
+        let mut vouched = None;
         let body = match &open.action {
             Action::Transact(transaction) => match &open.collecting {
                 Some(collecting) => {
@@ -269,10 +270,8 @@ impl Client {
                     self.lagging_view.clone_from(&self.view);
                 }
                 let view = self.lagging_view.as_ref().filter(|_| attempt == 0 && ctx.random.chance(400));
-                match view.and_then(|view| self.receipts.ask(ctx, (self.number, number), view, partition)) {
-                    Some(term) => RequestBody::VouchedGet(open.key.clone(), term),
-                    None => RequestBody::Get(open.key.clone()),
-                }
+                vouched = view.and_then(|view| self.receipts.ask(ctx, (self.number, number), view, partition));
+                RequestBody::Get(open.key.clone())
             }
             Action::Mutate { kind, condition } => RequestBody::Mutate {
                 id,
@@ -285,16 +284,17 @@ impl Client {
                 },
             },
         };
-        let view = if matches!(body, RequestBody::VouchedGet(..)) { &self.lagging_view } else { &self.view };
+        let view = if vouched.is_some() { &self.lagging_view } else { &self.view };
         let primary = view.as_ref().and_then(|view| view.configuration(partition)?.primary());
         // Followers forward gets.
-        let elsewhere_permille = if matches!(body, RequestBody::Get(_)) { 250 } else { 60 };
+        let elsewhere_permille = if matches!(body, RequestBody::Get(_)) && vouched.is_none() { 250 } else { 60 };
         let node = match primary.and_then(|id: NodeId| ctx.machine_of.get(&id).copied()) {
             Some(node) if !ctx.random.chance(elsewhere_permille) => node,
             _ => ctx.random.index(ctx.plan.nodes),
         };
+        let node = ctx.near_follower(view.as_deref().filter(|_| vouched.is_none()), partition).unwrap_or(node);
         let timeout = ctx.between(20 * MS, 500 * MS);
-        let request = Request { client: self.number, number, attempt, partition, body, timeout };
+        let request = Request { attempt, vouched, ..Request::new(self.number, number, partition, body, timeout) };
         let (now, client, key) = (ctx.now, self.number, open.key.clone());
         let at = ctx.disks[node].id.unwrap_or_default();
         ctx.trace.note(now, &[10, client as u64, number, u64::from(attempt), node as u64], || {

@@ -41,6 +41,9 @@ pub struct Counts {
     /// Parts of ranges that were read at a glance, and those of them that needed the index of names.
     pub glances: u64,
     pub indexed_glances: u64,
+    /// P103 (early answers): answers and votes that followers have passed on.
+    pub early_answers: u64,
+    pub early_votes: u64,
     /// Lists that were answered.
     pub lists: u64,
     /// Those of them that needed a second round.
@@ -89,6 +92,8 @@ impl Counts {
             pages: self.pages + other.pages,
             glances: self.glances + other.glances,
             indexed_glances: self.indexed_glances + other.indexed_glances,
+            early_answers: self.early_answers + other.early_answers,
+            early_votes: self.early_votes + other.early_votes,
             lists: self.lists + other.lists,
             checked_lists: self.checked_lists + other.checked_lists,
             snapshot_lists: self.snapshot_lists + other.snapshot_lists,
@@ -135,6 +140,13 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// P103 (early answers): the machine of a follower, if a client sends this request through it.
+    pub(crate) fn near_follower(&mut self, view: Option<&types::View>, partition: PartitionId) -> Option<usize> {
+        let followers = view?.configuration(partition)?.replicas.get(1..)?;
+        let is_chosen = self.plan.has_distances && !followers.is_empty() && self.random.chance(600);
+        self.machine_of.get(&followers[is_chosen.then(|| self.random.index(followers.len()))?]).copied()
+    }
+
     pub(crate) fn new(random: Random, plan: Plan, trace: Trace) -> Context {
         Context {
             now: 0,

@@ -34,6 +34,7 @@ const OUTPUTS: &[(Output, &[RoleName])] = &[
     (Sends("not-member"), &[Nothing]),
     (Sends("append"), &[Starting, Serving]),
     (Sends("appended"), &[OutOfService, Follower, TakingOver, Starting]),
+    (Sends("early"), &[Serving]),
     (Sends("seal"), &[TakingOver]),
     (Sends("sealed"), &[Follower, TakingOver, Starting]),
     (Tells("abort"), &[Serving]),
@@ -43,7 +44,7 @@ const OUTPUTS: &[(Output, &[RoleName])] = &[
     (Tells("fenced"), &[Serving]),
     (Tells("no"), &[Serving]),
     (Tells("prepare"), &[Serving]),
-    (Tells("yes"), &[Serving]),
+    (Tells("yes"), &[Serving, Follower]),
 ];
 
 /// How many seeds to try until each point was reached often enough.

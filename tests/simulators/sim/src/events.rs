@@ -4,7 +4,8 @@ use crate::event_queue::Micros;
 use crate::network::Endpoint;
 use bytes::Bytes;
 use replcore::{
-    Answer, Apply, Body, ChangesError, CommittedChanges, Message, RequestHandle, SnapshotId, TransactionMessage,
+    Answer, Apply, Body, ChangesError, CommittedChanges, Forwarder, Message, RequestHandle, SnapshotId,
+    TransactionMessage,
 };
 use std::sync::Arc;
 use types::{
@@ -257,13 +258,21 @@ pub(crate) struct Request {
     pub(crate) body: RequestBody,
     /// How long the node may take.
     pub(crate) timeout: u64,
+    /// P17 (confirmed reads): the term for which a follower vouches. It has forwarded the request, or the client waits for its receipt.
+    pub(crate) vouched: Option<Term>,
+    /// P103 (early answers).
+    pub(crate) forwarder: Option<Forwarder>,
+}
+
+impl Request {
+    pub(crate) fn new(client: usize, number: u64, partition: PartitionId, body: RequestBody, timeout: u64) -> Request {
+        Request { client, number, attempt: 0, partition, body, timeout, vouched: None, forwarder: None }
+    }
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum RequestBody {
     Get(Bytes),
-    /// A follower vouches for this term: it has forwarded the read, or the client waits for its receipt.
-    VouchedGet(Bytes, Term),
     /// A page of a range, or the check whether its range has changed since this position.
     Range(RangeQuery, Seq),
     Mutate {

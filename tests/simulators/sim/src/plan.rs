@@ -124,6 +124,8 @@ pub(crate) struct Plan {
     pub(crate) scenario: Scenario,
     /// P99 (claims): transactions have ranks.
     pub(crate) has_claims: bool,
+    /// P103 (early answers): nodes are distant, and clients often send their requests through a follower.
+    pub(crate) has_distances: bool,
     /// Machines that may run a storage node.
     pub(crate) nodes: usize,
     /// Nodes that exist from the start. The others join later or never.
@@ -244,6 +246,7 @@ impl Plan {
         let mut plan = Plan {
             scenario,
             has_claims: false,
+            has_distances: false,
             nodes,
             founders,
             zones: [1, 1, 2, 3][random.index(4)],
@@ -293,6 +296,7 @@ impl Plan {
             self.has_claims = true;
             self.settings.names_bytes_max = if seed.is_multiple_of(3) { 600 } else { 1 << 20 };
         }
+        self.has_distances = seed / 16 % 2 == 1 && self.scenario != Scenario::Availability;
         self
     }
 }

@@ -8,6 +8,7 @@ use crate::checker::{Action, Operation, Response};
 use crate::context::Context;
 use crate::event_queue::{BEGINNING_MS, BEYOND_THE_END, MS, Micros, WALL_CLOCK_MS};
 use crate::events::{Request, RequestBody, Subscription, WorldEvent};
+use crate::invariants::Acknowledged;
 use crate::lister::Lister;
 use crate::network::Endpoint;
 use bytes::Bytes;
@@ -49,7 +50,7 @@ struct PendingScan {
     partition: PartitionId,
     query: RangeQuery,
     /// The highest version that was acknowledged before the scan began.
-    floor: Seq,
+    floor: Acknowledged,
     called_at: Micros,
 }
 
@@ -225,9 +226,9 @@ impl Reader {
     /// Sends a request once, without retrying it.
     fn ask(&mut self, ctx: &mut Context, partition: PartitionId, body: RequestBody) {
         self.counter += 1;
-        let node = self.primary(ctx, partition);
+        let node = ctx.near_follower(self.view.as_deref(), partition).unwrap_or_else(|| self.primary(ctx, partition));
         let (client, number) = (self.client(ctx), self.counter);
-        let request = Request { client, number, attempt: 0, partition, body, timeout: TIMEOUT };
+        let request = Request::new(client, number, partition, body, TIMEOUT);
         ctx.send(Endpoint::Clients, Endpoint::Node(node), WorldEvent::Request { node, request });
     }
 

@@ -3,7 +3,8 @@
 //! The former may not have been deleted yet. A page that meets one deletes it, and leaves it out once that is committed. A count
 //! doesn't wait for that.
 
-use crate::effect::{Answer, RequestHandle};
+use crate::answer::Answer;
+use crate::effect::RequestHandle;
 use crate::local_replica::LocalReplica;
 use crate::primary::expired_keys::Ttl;
 use crate::primary::scans::Scan;

@@ -2,7 +2,8 @@
 
 use super::old_values::OpenSnapshots;
 use super::pauses::Pauses;
-use crate::effect::{Answer, RequestHandle};
+use crate::answer::Answer;
+use crate::effect::RequestHandle;
 use crate::outbox::Outbox;
 use types::{KeyRange, RangeSnapshotId};
 

@@ -1,7 +1,7 @@
 //! Evaluates conditions and operations. P12 (conditions see appended entries): against the end of the log.
 
 use super::key_state::{KeyState, holds};
-use crate::effect::FailedStep;
+use crate::answer::FailedStep;
 use crate::partition_data::PartitionData;
 use crate::primary::key_expiry;
 use crate::state::{State, StateDamaged};

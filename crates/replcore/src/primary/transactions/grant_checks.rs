@@ -22,7 +22,8 @@
 use super::leader_says::LeaderSays;
 use super::lock_table::LockedKey;
 use super::table::{Check, LockWaiter, OnCommit};
-use crate::effect::{Answer, Effect, RequestHandle};
+use crate::answer::Answer;
+use crate::effect::{Effect, RequestHandle};
 use crate::local_replica::LocalReplica;
 use crate::primary::Primary;
 use crate::state::{State, StateDamaged};

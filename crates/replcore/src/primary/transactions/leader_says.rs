@@ -1,6 +1,6 @@
 //! P86 (exact fences), P89 (keys of leases): what a write has to ask the leading viewleader, and what the answer means for it.
 
-use crate::effect::Answer;
+use crate::answer::Answer;
 use crate::local_replica::LocalReplica;
 use types::{
     ErrorCode, Fence, GrantAnswer, GrantQuestion, Lifetime, Mutation, PartitionId, ProtocolLevel, TransactionOperation,

@@ -6,13 +6,15 @@ use super::evaluation::{EvaluatedPart, evaluate};
 use super::lock_table::Conflict;
 use super::table::{LockWaiter, OnCommit, Prepared};
 use crate::local_replica::LocalReplica;
+use crate::message::Early;
 use crate::primary::Primary;
 use crate::primary::admission::Admission;
 use crate::primary::read_queue::{ReadKind, WaitingRead};
 use crate::primary::resend_timer::ResendTimer;
 use crate::state::{State, StateDamaged};
-use crate::transaction_message::{Age, TransactionBody};
+use crate::transaction_message::{Age, TransactionBody, TransactionMessage};
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use types::{AttemptId, Batch, Change, ErrorCode, RecordKey, RecordKind, Seq, TransactionPart};
 
 impl Primary {
@@ -126,16 +128,44 @@ impl Primary {
         }
     }
 
+    /// P103 (early answers): votes for the attempts that these entries prepare, if the home's node can confirm that itself.
+    pub(crate) fn vote_early(&mut self, local: &mut LocalReplica, state: &dyn State, durable: RangeInclusive<Seq>) {
+        let waiting = &self.transactions.on_commit;
+        let new = waiting.range(waiting.partition_point(|(seq, _)| seq < durable.start())..);
+        let due = new.take_while(|(seq, _)| durable.contains(seq)).filter_map(|(seq, event)| {
+            let OnCommit::Prepared(id) = event else { return None };
+            let home = state.distant_primary(id.home).filter(|home| self.may_answer_through(local, *home))?;
+            Some((home, *seq, *id))
+        });
+        for (home, seq, attempt) in due.collect::<Vec<_>>() {
+            // P22 (lock lifetime): readers that wait for the attempt before this one must get their turn first.
+            let Some(prepared) = self.transactions.prepared.get(&attempt).filter(|it| it.seq == seq) else { continue };
+            if !prepared.record.locked_keys().iter().any(|(key, _)| self.transactions.locks.hides(key))
+                && let Some(body) = self.yes(attempt)
+            {
+                let vote = TransactionMessage { attempt, from: local.partition, body };
+                self.send_early(local, home, seq, Early::Vote(vote));
+            }
+        }
+    }
+
     /// The attempt's locks and staged writes are committed.
     fn vote_yes(&mut self, local: &mut LocalReplica, id: AttemptId) {
         let Some(prepared) = self.transactions.prepared.get_mut(&id) else { return };
         prepared.unanswered = None;
+        if let Some(body) = self.yes(id) {
+            local.send_to_partition(id.home, id, body);
+        }
+    }
+
+    /// The vote for a prepared attempt, which is about to leave.
+    fn yes(&mut self, id: AttemptId) -> Option<TransactionBody> {
+        let prepared = self.transactions.prepared.get(&id)?;
         // P22 (lock lifetime): once the vote has left, the old values may be outdated at any moment.
         self.transactions.locks.hide(id, &prepared.record.locked_keys());
         // A new primary does not know the results yet. The home will ask again.
-        let Some(result) = &prepared.result else { return };
-        let body = TransactionBody::Yes { prepared: prepared.seq, result: Box::new(result.clone()) };
-        local.send_to_partition(id.home, id, body);
+        let result = prepared.result.as_ref()?;
+        Some(TransactionBody::Yes { prepared: prepared.seq, result: Box::new(result.clone()) })
     }
 
     /// P26 (the decision): the transaction is committed at its home.
@@ -151,7 +181,7 @@ impl Primary {
 
     /// Sends a message to the home once this primary's term is confirmed and everything up to `seen` is committed.
     fn send_after_commit(&mut self, attempt: AttemptId, body: TransactionBody, seen: Seq) {
-        self.reads.push(WaitingRead { handle: None, kind: ReadKind::Message { attempt, body, seen } });
+        self.reads.push(WaitingRead::without_client(ReadKind::Message { attempt, body, seen }));
     }
 
     /// The transaction will never be committed, or there is nothing to write here.

@@ -3,8 +3,9 @@
 use super::durable_records::{DecisionRecord, PreparedRecord};
 use super::leader_says::LeaderSays;
 use super::table::{Decided, InDoubt, LockWaiter, OnCommit, Prepared};
+use crate::answer::Answer;
 use crate::delays::Delays;
-use crate::effect::{Answer, RequestHandle};
+use crate::effect::RequestHandle;
 use crate::local_replica::LocalReplica;
 use crate::primary::Primary;
 use crate::primary::resend_timer::ResendTimer;

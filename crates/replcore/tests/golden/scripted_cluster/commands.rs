@@ -121,6 +121,16 @@ pub(crate) enum Command {
         #[arg(key)]
         fence: Option<String>,
     },
+    /// `via 2 term=3`: the distant node 2 forwards the next request, and vouches for term 3.
+    Via {
+        node: u64,
+        #[arg(key)]
+        term: Option<u64>,
+    },
+    /// `distant_home 2 3`: at node 2, the primaries of all other partitions are on the distant node 3.
+    DistantHome { node: u64, home: u64 },
+    /// `unsettled 1`: what a backup or an exact count at node 1 has to wait for.
+    Unsettled(u64),
     /// `get 1 a`
     Get { node: u64, key: String },
     /// `get_keys 1 a a2`: reads several keys of one partition as of one instant.
@@ -485,6 +495,9 @@ impl goldenscript::Runner for ScriptedCluster {
             }
             Command::ReleasePartition => self.between_partitions.append(&mut self.delayed_between_partitions),
             Command::Exchange(nodes) => self.exchange(nodes, &mut out)?,
+            Command::Via { node, term } => self.via = Some((*node, *term)),
+            Command::DistantHome { node, home } => self.node(*node)?.states.distant_home = Some(NodeId(*home)),
+            Command::Unsettled(node) => out = format!("n{node} has unsettled {:?}\n", self.replica(*node)?.unsettled()),
             Command::Get { node, key } => self.read(*node, key, &mut out)?,
             Command::Scan { node, prefix, after, max } => {
                 let range = KeyRange::of_prefix(prefix.clone().into()).after(after.as_bytes());

@@ -1,7 +1,7 @@
 //! How scripts show messages, effects and entries.
 
 use replcore::{
-    Answer, Body, ChangesError, CommittedChanges, Effect, KeyVersion, Membership, Message, PersistRecord,
+    Answer, Body, ChangesError, CommittedChanges, Early, Effect, KeyVersion, Membership, Message, PersistRecord,
     TransactionBody, TransactionMessage,
 };
 use types::{AttemptId, Batch, EndedGrants, Entry, Expiry, Lifetime, OperationResult, Record, RecordKey, RecordKind};
@@ -37,6 +37,10 @@ pub(crate) fn message(message: &Message) -> String {
         Body::ChunkTaken { snapshot, next, arrived, .. } => {
             format!("has {arrived} chunks of snapshot {}, and {next} of them in its state", snapshot.0)
         }
+        Body::Early { seq, content } => match &**content {
+            Early::Answer(ticket, early) => format!("once {seq} is committed, answer #{}: {}", ticket.0, answer(early)),
+            Early::Vote(vote) => format!("once {seq} is committed, {}", between_partitions(vote)),
+        },
         Body::Confirm { nonce } => format!("confirm round {nonce}"),
         Body::Confirmed { nonce, .. } => format!("confirmed round {nonce}"),
         Body::CountPromises { round } => format!("count promises, round {round}"),
@@ -127,6 +131,7 @@ pub(crate) fn effect(effect: &Effect) -> String {
             PersistRecord::Append { entries: written, .. } => format!("writes {}", entries(written)),
         },
         Effect::Reply { handle, answer } => format!("answers #{}: {}", handle.0, self::answer(answer)),
+        Effect::PassOn { ticket, answer, .. } => format!("passes on #{}: {}", ticket.0, self::answer(answer)),
         Effect::Serving { term: Some(term) } => format!("serves {term}"),
         Effect::Serving { term: None } => "stops serving".into(),
         Effect::ReportStuck { term, unreachable, holder: None, .. } => {

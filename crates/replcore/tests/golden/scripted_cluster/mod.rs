@@ -13,7 +13,7 @@ use replcore::{
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write;
 use std::sync::Arc;
-use types::{Configuration, Epoch, NodeId, PartitionId, RangeQuery, RecordKind, Seq};
+use types::{Configuration, Epoch, NodeId, PartitionId, RangeQuery, RecordKind, Seq, Term};
 
 pub(crate) struct ScriptedCluster {
     settings: Settings,
@@ -25,6 +25,8 @@ pub(crate) struct ScriptedCluster {
     /// Links on which every message is lost.
     cut: BTreeSet<(u64, u64)>,
     handles: u64,
+    /// The node that forwards the next request, and the term for which it vouches.
+    via: Option<(u64, Option<u64>)>,
     /// Messages between partitions. They arrive only when a script names the receiving node.
     between_partitions: VecDeque<SentToPartition>,
     delayed_between_partitions: VecDeque<SentToPartition>,
@@ -70,6 +72,7 @@ impl Default for ScriptedCluster {
             messages_sent: 0,
             cut: BTreeSet::new(),
             handles: 0,
+            via: None,
             between_partitions: VecDeque::new(),
             delayed_between_partitions: VecDeque::new(),
         }
@@ -273,20 +276,28 @@ impl ScriptedCluster {
         RequestHandle(self.handles)
     }
 
+    /// Passes on the request that has the newest handle.
+    fn request(&mut self, node: u64, event: Event, out: &mut String) -> Result<(), String> {
+        let Some((forwarder, term)) = self.via.take() else { return self.step(node, event, out) };
+        let handle = RequestHandle(self.handles);
+        self.node(node)?.states.forwarders.insert(handle, NodeId(forwarder));
+        self.step(node, event.vouched(term.map(Term)), out)
+    }
+
     fn mutate(&mut self, node: u64, proposal: Proposal, out: &mut String) -> Result<(), String> {
         let handle = self.handle();
-        self.step(node, Event::Mutate { handle, proposal }, out)
+        self.request(node, Event::Mutate { handle, proposal }, out)
     }
 
     fn transact(&mut self, node: u64, proposal: TransactionProposal, out: &mut String) -> Result<(), String> {
         let handle = self.handle();
-        self.step(node, Event::Transact { handle, proposal: Box::new(proposal) }, out)
+        self.request(node, Event::Transact { handle, proposal: Box::new(proposal) }, out)
     }
 
     fn read_keys(&mut self, node: u64, keys: &[String], out: &mut String) -> Result<(), String> {
         let handle = self.handle();
         let keys = keys.iter().map(|key| key.clone().into()).collect();
-        self.step(node, Event::ReadKeys { handle, keys }, out)
+        self.request(node, Event::ReadKeys { handle, keys }, out)
     }
 
     fn time_out(&mut self, node: u64, handle: u64, out: &mut String) -> Result<(), String> {
@@ -295,12 +306,12 @@ impl ScriptedCluster {
 
     fn read(&mut self, node: u64, key: &str, out: &mut String) -> Result<(), String> {
         let handle = self.handle();
-        self.step(node, Event::Read { handle, key: key.to_owned().into() }, out)
+        self.request(node, Event::Read { handle, key: key.to_owned().into() }, out)
     }
 
     fn read_range(&mut self, node: u64, query: RangeQuery, at: Seq, out: &mut String) -> Result<(), String> {
         let handle = self.handle();
-        self.step(node, Event::read_range(handle, query, at), out)
+        self.request(node, Event::read_range(handle, query, at), out)
     }
 
     fn watch(&mut self, node: u64, after: u64, out: &mut String) -> Result<(), String> {

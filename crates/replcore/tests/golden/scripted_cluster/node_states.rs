@@ -2,10 +2,10 @@
 
 use super::display;
 use bytes::Bytes;
-use replcore::{Apply, Effect, Event, RequestHandle, SnapshotId, State, StateDamaged};
+use replcore::{Apply, Effect, Event, Forwarder, RequestHandle, SnapshotId, State, StateDamaged, Ticket};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use types::{EntryId, Generation, NodeId, RangeQuery, Record, RecordKey, RecordKind, Time};
+use types::{EntryId, Generation, NodeId, PartitionId, RangeQuery, Record, RecordKey, RecordKind, Time};
 
 /// The states of one partition on one node.
 #[derive(Default)]
@@ -13,6 +13,9 @@ pub(super) struct States {
     generations: BTreeMap<Generation, Memory>,
     /// The time of day at the node.
     pub(super) now_ms: u64,
+    /// The requests that distant nodes have forwarded, and the distant node that leads all other partitions.
+    pub(super) forwarders: BTreeMap<RequestHandle, NodeId>,
+    pub(super) distant_home: Option<NodeId>,
 }
 
 #[derive(Default)]
@@ -68,6 +71,18 @@ impl Job {
 impl State for States {
     fn get(&self, generation: Generation, key: &RecordKey) -> Result<Option<Record>, StateDamaged> {
         Ok(self.generations.get(&generation).and_then(|memory| memory.records.get(key)).cloned())
+    }
+
+    fn forwarder(&self, request: RequestHandle) -> Option<Forwarder> {
+        Some(Forwarder { node: *self.forwarders.get(&request)?, ticket: Ticket(request.0) })
+    }
+
+    fn distant_primary(&self, _: PartitionId) -> Option<NodeId> {
+        self.distant_home
+    }
+
+    fn may_have_expired(&self, _: &Bytes) -> bool {
+        self.now_ms > 0
     }
 
     fn time(&self) -> Time {

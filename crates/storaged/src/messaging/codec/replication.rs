@@ -1,13 +1,15 @@
 //! Translates messages between replicas to and from protobuf.
 
-use super::transactions;
+use super::{answers, transactions};
 use bytes::Bytes;
-use replcore::{Body, Chunk, Message, PromiseCount, SnapshotId};
+use prost::Message as _;
+use replcore::{Body, Chunk, Early, Message, PromiseCount, SnapshotId, Ticket};
 use types::limits::RECORD_NAME_BYTES_MAX;
 use types::{EntryId, PartitionId, Record, RecordKey, RecordKind, Seq, Term};
 use wire::convert::{Malformed, entries_from_wire, entries_to_wire, required};
 use wire::old_servers::TOO_OLD;
 use wire::v1;
+use wire::v1::early_answer::Content;
 use wire::v1::peer_message::Body as Wire;
 
 const MESSAGE_OVERHEAD_BYTES: usize = 48;
@@ -22,6 +24,9 @@ pub(crate) fn to_wire(partition: PartitionId, message: Message) -> v1::PeerMessa
             held_by_all: held_by_all.0,
         }),
         Body::Appended { seq } => Wire::Appended(v1::Appended { seq: seq.0 }),
+        Body::Early { seq, content } => {
+            Wire::EarlyAnswer(Box::new(v1::EarlyAnswer { seq: seq.0, content: Some(early_to_wire(*content)) }))
+        }
         Body::Mismatch { last, committed } => {
             Wire::Mismatch(v1::Mismatch { last: Some(last.into()), committed: committed.0 })
         }
@@ -69,6 +74,10 @@ pub(crate) fn from_wire(message: v1::PeerMessage) -> Result<(PartitionId, Messag
             }
         }
         Wire::Appended(appended) => Body::Appended { seq: Seq(appended.seq) },
+        Wire::EarlyAnswer(early) => {
+            let content = early_from_wire(required(early.content, "an early answer's content")?)?;
+            Body::Early { seq: Seq(early.seq), content: Box::new(content) }
+        }
         Wire::Mismatch(mismatch) => {
             Body::Mismatch { last: id(mismatch.last, "mismatch.last")?, committed: Seq(mismatch.committed) }
         }
@@ -119,9 +128,28 @@ pub(crate) fn wire_bytes(message: &v1::PeerMessage) -> usize {
             return MESSAGE_OVERHEAD_BYTES + chunk.records.iter().chain(&chunk.deleted).map(bytes).sum::<usize>();
         }
         Some(Wire::BetweenPartitions(between)) => return MESSAGE_OVERHEAD_BYTES + transactions::wire_bytes(between),
+        Some(Wire::EarlyAnswer(early)) => return MESSAGE_OVERHEAD_BYTES + early.encoded_len(),
         _ => return MESSAGE_OVERHEAD_BYTES,
     };
     MESSAGE_OVERHEAD_BYTES + entries.iter().map(|entry| entry.payload.len() + ENTRY_OVERHEAD_BYTES).sum::<usize>()
+}
+
+fn early_to_wire(content: Early) -> Content {
+    match content {
+        Early::Answer(ticket, answer) => Content::Response(v1::Response {
+            number: ticket.0,
+            result: Some(answers::to_wire(answer)),
+            ..Default::default()
+        }),
+        Early::Vote(vote) => Content::Vote(transactions::body_to_wire(vote)),
+    }
+}
+
+fn early_from_wire(content: Content) -> Result<Early, Malformed> {
+    Ok(match content {
+        Content::Response(response) => Early::Answer(Ticket(response.number), answers::from_wire(response.result)?),
+        Content::Vote(vote) => Early::Vote(transactions::from_wire(vote)?),
+    })
 }
 
 fn chunk_to_wire(chunk: Chunk) -> v1::Chunk {

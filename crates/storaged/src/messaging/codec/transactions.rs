@@ -11,6 +11,11 @@ use wire::v1::between_partitions::Body as Wire;
 
 /// A message for the primary of `partition`.
 pub(crate) fn to_wire(partition: PartitionId, message: TransactionMessage) -> v1::PeerMessage {
+    let body = v1::peer_message::Body::BetweenPartitions(body_to_wire(message));
+    v1::PeerMessage { partition: partition.0, term: 0, body: Some(body) }
+}
+
+pub(super) fn body_to_wire(message: TransactionMessage) -> v1::BetweenPartitions {
     let TransactionMessage { attempt, from, body } = message;
     let body = match body {
         TransactionBody::Prepare { age, part } => {
@@ -42,15 +47,13 @@ pub(crate) fn to_wire(partition: PartitionId, message: TransactionMessage) -> v1
         TransactionBody::Done => Wire::Done(true),
         TransactionBody::Ask { prepared } => Wire::Ask(prepared.0),
     };
-    let between = v1::BetweenPartitions {
+    v1::BetweenPartitions {
         home: attempt.home.0,
         term: attempt.term.0,
         counter: attempt.counter,
         from: from.0,
         body: Some(body),
-    };
-    let body = v1::peer_message::Body::BetweenPartitions(between);
-    v1::PeerMessage { partition: partition.0, term: 0, body: Some(body) }
+    }
 }
 
 /// # Errors

@@ -4,6 +4,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::NodeId;
+use wire::timing::DISTANT_FROM;
 use wire::v1;
 
 /// A change is noticeable if it exceeds this time, and an eighth.
@@ -23,6 +24,11 @@ impl RoundTrips {
     /// Returns the measurements before these.
     pub(crate) fn replace(&self, measured: BTreeMap<NodeId, Duration>) -> BTreeMap<NodeId, Duration> {
         std::mem::replace(&mut self.0.lock().measured, measured)
+    }
+
+    /// P103 (early answers): whether a round trip to this node costs more than one more message.
+    pub(crate) fn is_distant(&self, node: NodeId) -> bool {
+        self.0.lock().measured.get(&node).is_some_and(|round_trip| *round_trip > DISTANT_FROM)
     }
 
     /// The changes since the last call.

@@ -5,7 +5,7 @@ pub(super) mod state;
 use super::worker::Shard;
 use crate::messaging::shard_inbox::Completion;
 use crate::shard::withheld_data::without_entries;
-use replcore::{Body, CountAnswer, Event, Message, PromiseCount, TransactionMessage, Verdict, check_message};
+use replcore::{Body, CountAnswer, Early, Event, Message, PromiseCount, TransactionMessage, Verdict, check_message};
 use types::{NodeId, PartitionId};
 
 impl Shard {
@@ -56,7 +56,12 @@ impl Shard {
     }
 
     /// A replica sends a message to a peer.
-    pub(super) fn send(&mut self, to: NodeId, partition: PartitionId, message: Message) {
+    pub(super) fn send(&mut self, to: NodeId, partition: PartitionId, mut message: Message) {
+        if let Body::Early { content, .. } = &mut message.body
+            && let Early::Answer(_, answer) = &mut **content
+        {
+            self.context.session_state.version_offset().show(answer);
+        }
         let message = self.peers.rounds.on_send(to, partition, message, self.context.promises.get());
         if let Some(message) = message.and_then(|message| self.disk.to_send(&self.context.view, partition, to, message))
         {

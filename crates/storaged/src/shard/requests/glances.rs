@@ -6,7 +6,7 @@ use crate::messaging::shard_read::ShardRead;
 use crate::shard::partition_state::PartitionState;
 use crate::shard::worker::Shard;
 use replcore::{Glances, NodeRounds, PromiseCount};
-use types::{NodeId, PartitionId, RangePurpose, Seq};
+use types::{NodeId, PartitionId, RangePurpose, Seq, Term};
 use wire::ranges::RangeRead;
 use wire::requests::ClientOperation;
 
@@ -28,7 +28,7 @@ impl Shard {
         let (mut glances, mut others) = (Glances::new(read.query.clone()), Vec::new());
         for &(partition, at) in &read.partitions {
             let has_time = read.query.purpose != RangePurpose::Count || self.output.counted < COUNTED_MAX;
-            if has_time && self.glance(&mut glances, partition, at).is_some() {
+            if has_time && self.glance(&mut glances, partition, at, read.vouched_term(partition)).is_some() {
                 let (traffic, partitions) = (&self.context.traffic, self.context.view.partition_count);
                 traffic.count(self.context.index, self.now, partition, &operation, partitions);
             } else {
@@ -41,14 +41,14 @@ impl Shard {
         self.settle_glances(HeldRead { read, glances, arrived, until }, &[]);
     }
 
-    fn glance(&mut self, glances: &mut Glances, partition: PartitionId, at: Seq) -> Option<()> {
+    fn glance(&mut self, glances: &mut Glances, partition: PartitionId, at: Seq, vouched: Option<Term>) -> Option<()> {
         let slot = self.slot_of(partition);
         let replica = &mut self.replicas.get_mut(slot)?.replica;
         // A glance asks it only about timers.
         let timers = self.expiry.timers.of(slot, &self.context.clock);
         let state = PartitionState::new(self.context.engine.as_ref(), partition, &self.requests.pending, timers);
         let at = self.context.session_state.version_offset().take_position(at);
-        self.output.counted += glances.take(replica, &state, at, self.peers.rounds_mut())?;
+        self.output.counted += glances.take(replica, &state, at, vouched, self.peers.rounds_mut())?;
         Some(())
     }
 

@@ -9,12 +9,13 @@ use super::pending_requests::{PendingRequest, ReadKeys};
 use super::waiting_room::{Parked, Reason, WaitConditions};
 use super::worker::{BURST_BYTES_MAX, Shard, ShardContext};
 use crate::messaging::client_request::ClientRequest;
-use crate::messaging::outbox::responses::REUSED_ID;
+use crate::messaging::codec::answers::REUSED_ID;
 use crate::messaging::reply_to::{ReplyTo, refusal};
 use crate::messaging::reports::request_counts::Answered;
 use crate::messaging::shard_inbox::{HeldPartition, HeldWrites};
 use dispatcher::{Failure, Response, answer_bytes};
-use replcore::{Answer, Event, Proposal, RequestDigest, RequestHandle, RoleSummary, TransactionProposal};
+use metrics::counter;
+use replcore::{Answer, Event, Proposal, RequestDigest, RequestHandle, RoleSummary, Ticket, TransactionProposal};
 use std::cell::Cell;
 use types::{ErrorCode, PartitionId, ProtocolLevel, Stamp};
 use wire::requests::{ClientOperation, LogOutcome};
@@ -54,8 +55,8 @@ impl Shard {
         let offset = self.context.session_state.version_offset();
         let partitions = self.replicas.iter().map(|hosted| &hosted.replica).filter_map(|replica| {
             let RoleSummary::Serving(term) = replica.role() else { return None };
-            // P86 (exact fences): a write may have happened before its entry is appended.
-            let in_transaction = !replica.in_doubt().is_empty() || !replica.hiding_attempts().is_empty();
+            // P86 (exact fences), P103 (early answers): a write may have happened before its entry is committed here.
+            let in_transaction = !replica.in_doubt().is_empty() || !replica.unsettled().is_empty();
             let partition = replica.partition();
             Some(HeldPartition { partition, term, through: offset.serves_through(replica)?, in_transaction })
         });
@@ -77,13 +78,14 @@ impl Shard {
         forget_before: Stamp,
         digest: Option<RequestDigest>,
     ) {
-        let ClientRequest { partition, operation, deadline, vouched_term, .. } = request;
+        let ClientRequest { partition, operation, deadline, vouched, forwarder, .. } = request;
         let ShardContext { traffic, index, view, .. } = &self.context;
         traffic.count(*index, self.now, partition, &operation, view.partition_count);
         let handle = self.requests.pending.insert(PendingRequest {
             reply_to,
             partition,
             deadline,
+            forwarder,
             arrived: Answered::begin(&operation, partition),
             reads: ReadKeys::of(&operation),
             no_room: Cell::new(false),
@@ -91,7 +93,7 @@ impl Shard {
         let offset = self.context.session_state.version_offset();
         let digest = || digest.expect("the checks take the digest of each request that has an ID");
         let event = match operation {
-            ClientOperation::Get(key) => Event::read(handle, key, vouched_term),
+            ClientOperation::Get(key) => Event::Read { handle, key },
             ClientOperation::ReadRange(read) => self.read_of_range(handle, read.query, read.partitions[0].1),
             ClientOperation::Collect(keys) => Event::ReadKeys { handle, keys },
             ClientOperation::Transact(mut transaction, on_failure, log, mut ranges, rank, id, stamp) => {
@@ -110,7 +112,17 @@ impl Shard {
                 Event::Mutate { handle, proposal: Proposal { id, digest: digest(), stamp, mutation, forget_before } }
             }
         };
-        self.step(self.slot_of(partition), event);
+        self.step(self.slot_of(partition), event.vouched(vouched.and_then(|it| it.term_of(partition))));
+    }
+
+    /// P103 (early answers): answers a request that this node has forwarded to the partition's primary.
+    pub(super) fn pass_on(&mut self, partition: PartitionId, ticket: Ticket, answer: Answer) {
+        if let Some(primary) = self.context.view.configuration(partition).and_then(|it| it.primary())
+            && let Some(reply_to) = self.context.tickets.take(ticket)
+        {
+            counter!("storaged_early_answers_total").increment(1);
+            self.output.answer(reply_to, Response { node: primary, result: Ok(answer) });
+        }
     }
 
     /// Sends a replica's answer to the client.

@@ -36,8 +36,14 @@ impl Shard {
             by_shard.entry(self.context.shards.index_of(partition)).or_default().push((partition, at));
         }
         let deadline = request.deadline;
-        let share =
-            |partitions| ShardRead { whole: whole.clone(), query: read.query.clone(), partitions, lane, deadline };
+        let share = |partitions| ShardRead {
+            whole: whole.clone(),
+            query: read.query.clone(),
+            partitions,
+            lane,
+            deadline,
+            vouched: request.vouched.clone(),
+        };
         let here = by_shard.remove(&self.context.index).map(share);
         for (index, partitions) in by_shard {
             let Some(refused) = self.context.shards.at(index).offer_read(share(partitions)) else { continue };

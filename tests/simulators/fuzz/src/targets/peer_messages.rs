@@ -4,7 +4,10 @@ use crate::Target;
 use crate::codec::{replication, transactions};
 use crate::samples::full_batch;
 use prost::Message as _;
-use replcore::{Age, Body, Chunk, Message, PartResult, SnapshotId, TransactionBody as Between, TransactionMessage};
+use replcore::{
+    Age, Answer, Body, Chunk, Early, Message, PartResult, SnapshotId, Ticket, TransactionBody as Between,
+    TransactionMessage,
+};
 use types::{
     AttemptId, Condition, Entry, EntryId, ErrorCode, Fence, FencingToken, OperationResult, PartitionId, Record,
     RecordKey, RequestId, Seq, Stamp, Term, TransactionOperation, TransactionPart,
@@ -30,6 +33,7 @@ fn seeds() -> Vec<Vec<u8>> {
     let bodies = [
         Body::Append { prev: id(2, 5), entries: entries.clone(), committed: Seq(4), held_by_all: Seq(3) },
         Body::Appended { seq: Seq(9) },
+        Body::Early { seq: Seq(9), content: Box::new(Early::Answer(Ticket(7), Answer::NotFound)) },
         Body::Mismatch { last: id(1, 2), committed: Seq(1) },
         Body::Sealed { last: id(4, 5), committed: Seq(3) },
         Body::Fetched { prev: id(2, 5), entries, last: id(3, 9) },

@@ -1,7 +1,7 @@
 //! What can happen next, and its consequences.
 
 use super::NOTHING;
-use super::history::check_answer;
+use super::history::{FIRST_READ, check_answer};
 use super::state::{Envelope, PARTITION, WorldState};
 use crate::node::{EmptyState, Node};
 use crate::viewleaders::{Viewleaders, registration};
@@ -14,7 +14,8 @@ use replcore::{
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use types::{
-    BootNonce, Condition, Configuration, Incarnation, Mutation, MutationKind, NodeId, RequestId, Seq, Stamp, Term,
+    BootId, BootNonce, Condition, Configuration, Incarnation, Mutation, MutationKind, NodeId, ProtocolLevel, RequestId,
+    Seq, Stamp, Term,
 };
 use viewcore::{Cause, Change, Command, Done, Step};
 
@@ -63,9 +64,9 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
     let budget = state.budget;
     let epoch = state.viewleaders.epoch();
     let lacks_view = |node: &Node| node.view.as_ref().is_none_or(|view| view.epoch < epoch);
-    if budget.prompt_views
-        && let Some(node) = state.nodes.iter().find(|node| ![NodeId(1), LEAVES].contains(&node.id) && lacks_view(node))
-    {
+    let is_prompt =
+        |node: &Node| budget.instant_views || budget.prompt_views && ![NodeId(1), LEAVES].contains(&node.id);
+    if let Some(node) = state.nodes.iter().find(|node| is_prompt(node) && lacks_view(node)) {
         return actions.push(Action::Learn(node.id));
     }
     let (mut previous, mut stream) = (None, None);
@@ -121,7 +122,8 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
         actions.push(Action::ReadForwarded);
     }
     let configuration = state.configuration();
-    if budget.takeovers > 0 {
+    // Three failovers are only explored after the writes.
+    if budget.takeovers > 0 && (budget.takeovers < 3 || budget.writes == 0) {
         actions.extend(configuration.replicas.iter().skip(1).map(|next| Action::Lead(*next)));
     }
     if budget.member_change {
@@ -248,7 +250,7 @@ pub(crate) fn settle(state: &mut WorldState) {
 }
 
 fn begin_read(state: &mut WorldState) -> RequestHandle {
-    let handle = RequestHandle(10_000 + u64::from(state.budget.reads));
+    let handle = RequestHandle(FIRST_READ + u64::from(state.budget.reads));
     state.budget.reads -= 1;
     let history = Arc::make_mut(&mut state.history);
     history.reads.push((handle, history.floor()));
@@ -360,11 +362,15 @@ fn send(state: &mut WorldState, from: NodeId, to: NodeId, message: Message) {
 /// Passes events to a replica, flushes it, and carries out its effects.
 fn step(state: &mut WorldState, id: NodeId, events: impl IntoIterator<Item = Event>) {
     for event in events.into_iter().chain([Event::Flush]) {
+        let records = EmptyState { forwarder: state.budget.forwarder };
         let node = state.node_mut(id);
         let Some(replica) = &mut node.replica else { return };
+        if records.forwarder.is_some() {
+            replica.set_boot(BootId::UNRECORDED, ProtocolLevel::V0_8);
+        }
         let confirmed_before = replica.confirms_from();
         let mut effects = Vec::new();
-        let step = catch_unwind(AssertUnwindSafe(|| replica.step(event, &EmptyState, &mut effects)));
+        let step = catch_unwind(AssertUnwindSafe(|| replica.step(event, &records, &mut effects)));
         if let Err(panic) = step {
             let text = panic.downcast_ref::<String>().cloned();
             violate(state, ASSERTED, format!("{id}: {}", text.unwrap_or_else(|| "an assertion".into())));
@@ -393,7 +399,7 @@ fn step(state: &mut WorldState, id: NodeId, events: impl IntoIterator<Item = Eve
     let news = meta.committed.0 as usize > history.committed.len();
     let differs = |seq: u64| replica.entry(Seq(seq)) != history.committed.get(seq as usize - 1);
     if news || (1..=meta.committed.0).any(differs) {
-        Arc::make_mut(history).stepped(id, replica);
+        Arc::make_mut(history).committed_through(id, replica, meta.committed);
     }
     if meta.promised < node.promised_to_others {
         let what = format!("{id} promises only {}, but has told others {}", meta.promised, node.promised_to_others);
@@ -428,6 +434,17 @@ fn carry_out(state: &mut WorldState, id: NodeId, effect: Effect) {
             }
             let later = state.history.served.len() > 1;
             Arc::make_mut(&mut state.history).answered(handle, &answer, later);
+        }
+        Effect::PassOn { ticket, seq, answer } => {
+            check_durable(state, id, seq);
+            let later = state.history.served.len() > 1;
+            let WorldState { nodes, history, .. } = state;
+            let history = Arc::make_mut(history);
+            if let Some(replica) = &nodes[id.0 as usize - 1].replica {
+                history.is_early |= seq.0 as usize > history.committed.len();
+                history.committed_through(id, replica, seq);
+            }
+            history.answered(RequestHandle(ticket.0), &answer, later);
         }
         Effect::Serving { term: Some(term) } => {
             let WorldState { nodes, history, .. } = state;
@@ -467,6 +484,10 @@ fn check_durable(state: &mut WorldState, id: NodeId, version: Seq) {
     let node = state.node(id);
     let (Some(replica), Some(view)) = (&node.replica, &node.view) else { return };
     let (Some(entry), Some(configuration)) = (replica.entry(version), view.configuration(PARTITION)) else { return };
+    // A follower may pass an answer on before it has the term's view. Its members then say nothing.
+    if configuration.term < entry.id.term {
+        return;
+    }
     let members = &configuration.replicas;
     let has = |member: &&NodeId| state.node(**member).durable.log().iter().any(|there| there == entry);
     let holders = members.iter().filter(has).count();

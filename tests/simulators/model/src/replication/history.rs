@@ -4,6 +4,9 @@ use crate::violation::{AGREE, HONEST, KEPT, ONCE, READ, Violation};
 use replcore::{Answer, Body, Replica, RequestHandle};
 use types::{Batch, Entry, ErrorCode, NodeId, Seq, Term};
 
+/// The handles below this one are those of writes and their retries.
+pub(crate) const FIRST_READ: u64 = 10_000;
+
 /// The part of the past that limits what may happen later.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct History {
@@ -23,6 +26,8 @@ pub struct History {
     pub served: Vec<Term>,
     /// Whether a read was answered in a later term than the first.
     pub read_later: bool,
+    /// P103 (early answers): whether a follower has been the first to know of a commit.
+    pub is_early: bool,
     /// The first violation.
     pub violation: Option<Violation>,
 }
@@ -53,8 +58,8 @@ impl History {
     }
 
     /// Compares what a replica calls committed with what the others did.
-    pub(crate) fn stepped(&mut self, node: NodeId, replica: &Replica) {
-        for seq in 1..=replica.meta().committed.0 {
+    pub(crate) fn committed_through(&mut self, node: NodeId, replica: &Replica, committed: Seq) {
+        for seq in 1..=committed.0 {
             let Some(entry) = replica.entry(Seq(seq)) else { continue };
             match self.committed.get(seq as usize - 1) {
                 Some(there) if there == entry => {}
@@ -97,6 +102,10 @@ impl History {
             }
             self.read = self.read.max(seen);
             self.read_later |= later_term;
+            return;
+        }
+        // The second answer to a read.
+        if handle.0 >= FIRST_READ {
             return;
         }
         let write = (handle.0 % 100) as u8;

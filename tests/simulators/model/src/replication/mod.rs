@@ -32,9 +32,12 @@ impl From<ReplicationWorld> for Budget {
             member_change,
             ordered,
             prompt_views,
+            instant_views,
+            forwarder,
             ..
         } = world;
-        let prune = !world.expect_violation;
+        // Three takeovers leave too many messages behind to keep them all.
+        let prune = !world.expect_violation || takeovers >= 3;
         Budget {
             writes,
             retries,
@@ -46,6 +49,8 @@ impl From<ReplicationWorld> for Budget {
             member_change,
             ordered,
             prompt_views,
+            instant_views,
+            forwarder: forwarder.map(NodeId),
             prune,
         }
     }

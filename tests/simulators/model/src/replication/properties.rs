@@ -33,6 +33,9 @@ pub(crate) fn expected(world: &ReplicationWorld) -> Vec<Property<ReplicationWorl
         expected
             .push(Property::sometimes("a later term answers a read", |_, state: &WorldState| state.history.read_later));
     }
+    if world.forwarder.is_some() {
+        expected.push(Property::sometimes("a follower answers early", |_, state: &WorldState| state.history.is_early));
+    }
     if world.member_change {
         expected.push(Property::sometimes("the new members serve", |_, state: &WorldState| {
             let configuration = state.configuration();

@@ -24,9 +24,9 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// The connection that it uses.
-    pub fn link(&self) -> (NodeId, NodeId) {
-        (self.from, self.to)
+    /// The connection that it uses. P103 (early answers) has one of its own, so that it can be late or first even in an ordered world.
+    pub fn link(&self) -> (NodeId, NodeId, bool) {
+        (self.from, self.to, matches!(self.message.body, Body::Early { .. }))
     }
 }
 
@@ -49,6 +49,8 @@ pub struct Budget {
     pub member_change: bool,
     pub ordered: bool,
     pub prompt_views: bool,
+    pub instant_views: bool,
+    pub forwarder: Option<NodeId>,
     /// See [`WorldState::prune`].
     pub prune: bool,
 }
@@ -122,6 +124,8 @@ impl WorldState {
                 (Body::Sealed { .. } | Body::Fetched { .. }, _) => term <= promised && role_term(role) >= Some(term),
                 // Nodes answer these in any term.
                 (Body::CountPromises { .. } | Body::PromisesCounted { .. }, _) => return true,
+                // A follower must refuse these by itself.
+                (Body::Early { .. }, _) => return true,
                 _ => false,
             };
             envelope.to != id || term >= promised && !over

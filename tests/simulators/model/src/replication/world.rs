@@ -34,6 +34,10 @@ pub struct ReplicationWorld {
     pub members_decided: bool,
     /// Only the first primary and the member that leaves can be late with a view. Together, they can still commit in the old term.
     pub prompt_views: bool,
+    /// No node is late with a view.
+    pub instant_views: bool,
+    /// P103 (early answers): this node has forwarded all requests.
+    pub forwarder: Option<u64>,
     /// See [`crate::explore::World::expecting_violation`].
     pub expect_violation: bool,
 }
@@ -56,6 +60,8 @@ pub(crate) const NOTHING: ReplicationWorld = ReplicationWorld {
     member_change: false,
     members_decided: false,
     prompt_views: false,
+    instant_views: false,
+    forwarder: None,
     expect_violation: false,
 };
 
@@ -194,6 +200,72 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
         nodes: 4,
         crashes: 1,
         member_change: true,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "early-reads",
+        description: "two writes and two reads that node 3 forwards and answers early; ordered messages",
+        writes: 2,
+        reads: 2,
+        vouching: true,
+        forwarder: Some(3),
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "early-crash",
+        description: "a write that node 3 answers early, a crash; ordered messages",
+        writes: 1,
+        crashes: 1,
+        forwarder: Some(3),
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "early-takeover",
+        description: "a write and a read that node 3 answers early, a failover; ordered messages",
+        writes: 1,
+        reads: 1,
+        vouching: true,
+        takeovers: 1,
+        forwarder: Some(3),
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "early-takeovers",
+        description: "a write that node 3 answers early, then three failovers; no late views; ordered messages",
+        size: Size::Large,
+        writes: 1,
+        takeovers: 3,
+        instant_views: true,
+        forwarder: Some(3),
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "early-joining",
+        description: "a write that node 4 forwards while it replaces node 3, a failover; no late views; ordered messages",
+        size: Size::Large,
+        nodes: 4,
+        writes: 1,
+        takeovers: 1,
+        member_change: true,
+        instant_views: true,
+        forwarder: Some(4),
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "early-leaving",
+        description: "a write that node 3 answers early while node 4, already filled, replaces it; only nodes 1 and 3 get views late; ordered messages",
+        nodes: 4,
+        writes: 1,
+        member_change: true,
+        members_decided: true,
+        prompt_views: true,
+        forwarder: Some(3),
         ordered: true,
         ..NOTHING
     },

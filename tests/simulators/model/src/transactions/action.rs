@@ -239,7 +239,7 @@ fn step(state: &mut WorldState, partition: PartitionId, events: Vec<Event>) {
     for event in events.into_iter().chain([Event::Flush]) {
         let Some(replica) = &mut node_mut(state, partition).replica else { return };
         let mut effects = Vec::new();
-        let stepped = catch_unwind(AssertUnwindSafe(|| replica.step(event, &EmptyState, &mut effects)));
+        let stepped = catch_unwind(AssertUnwindSafe(|| replica.step(event, &EmptyState::default(), &mut effects)));
         if let Err(panic) = stepped {
             let text = panic.downcast_ref::<String>().cloned();
             violate(state, ASSERTED, format!("{partition}: {}", text.unwrap_or_else(|| "an assertion".into())));

@@ -167,7 +167,7 @@ impl Writer {
                 RequestBody::Transact { id, stamp, transaction, ranges: Vec::new() }
             }
         };
-        let request = Request { client, number: self.attempts, attempt: 0, partition, body, timeout: ATTEMPT_MAX };
+        let request = Request::new(client, self.attempts, partition, body, ATTEMPT_MAX);
         ctx.send(Endpoint::Clients, Endpoint::Node(node), WorldEvent::Request { node, request });
     }
 }

@@ -42,6 +42,13 @@ pub(super) fn check(site: Site<'_>, message: &Message, primary: Option<NodeId>) 
                 return Err(format!("confirms {own:?} of {term}, but its primary has {:?}", its.written.get(*seq)));
             }
         }
+        // P103 (early answers).
+        Body::Early { seq, .. } if !durable.holds(types::EntryId { term, seq: *seq }) => {
+            return Err(format!(
+                "answers early for {seq} of {term}, but the log on disk ends with {:?}",
+                durable.last()
+            ));
+        }
         Body::Fetched { .. } => promised()?,
         Body::Confirmed { .. } if logs.written.promised > term => {
             return Err(format!("confirms {term}, but has promised {}", logs.written.promised));

@@ -56,8 +56,16 @@ pub(crate) struct Invariants {
     lists: lists::Lists,
     /// By machine.
     copies: Vec<stale_copies::Copies>,
-    /// By partition, the highest acknowledged version.
-    acknowledged: Vec<Seq>,
+    /// By partition.
+    acknowledged: Vec<Acknowledged>,
+}
+
+/// The last entries that a partition has acknowledged.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Acknowledged {
+    by_primary: Seq,
+    /// P103 (early answers).
+    early: Seq,
 }
 
 impl Invariants {
@@ -73,7 +81,7 @@ impl Invariants {
             expiring_keys: scans_and_watches::ExpiringKeys::default(),
             lists: lists::Lists::new(),
             copies: vec![stale_copies::Copies::default(); nodes],
-            acknowledged: vec![Seq(0); partitions as usize],
+            acknowledged: vec![Acknowledged::default(); partitions as usize],
         }
     }
 
@@ -133,8 +141,19 @@ impl Invariants {
         let meta = replica.meta();
         let verdict = self.terms.promised(site, meta.promised);
         self.note("terms", site, verdict);
+        self.committed_through(now, site, meta.committed);
+    }
+
+    /// P103 (early answers): a follower passes on an answer or a vote. It has to be right, like a primary that commits this entry.
+    pub(crate) fn passing_on(&mut self, now: Micros, site: Site<'_>, seq: Seq) {
+        let highest = &mut self.acknowledged[site.partition.0 as usize].early;
+        *highest = seq.max(*highest);
+        self.committed_through(now, site, seq);
+    }
+
+    fn committed_through(&mut self, now: Micros, site: Site<'_>, committed: Seq) {
         loop {
-            match self.committed_logs.next(site, meta.committed) {
+            match self.committed_logs.next(site, committed) {
                 Ok(None) => return,
                 Ok(Some(entry)) => {
                     let verdict =
@@ -185,7 +204,7 @@ impl Invariants {
 
     /// A replica acknowledges a write.
     pub(crate) fn acknowledging(&mut self, site: Site<'_>, replica: &Replica, version: types::Seq, durable_on: u32) {
-        let highest = &mut self.acknowledged[site.partition.0 as usize];
+        let highest = &mut self.acknowledged[site.partition.0 as usize].by_primary;
         *highest = version.max(*highest);
         let members = self.terms.members(site.partition);
         let verdict = acknowledged_on_majority::check(site, replica, members, version, durable_on);
@@ -231,8 +250,7 @@ impl Invariants {
         self.requests_once.was_done(request)
     }
 
-    /// The highest version that a partition has acknowledged.
-    pub(crate) fn acknowledged(&self, partition: PartitionId) -> Seq {
+    pub(crate) fn acknowledged(&self, partition: PartitionId) -> Acknowledged {
         self.acknowledged[partition.0 as usize]
     }
 
@@ -252,10 +270,11 @@ impl Invariants {
         partition: PartitionId,
         query: &RangeQuery,
         page: &Page,
-        floor: Seq,
+        floor: Acknowledged,
         counted_at: Option<Micros>,
     ) {
-        if let Err(what) = scans_and_watches::scanned(&self.committed_logs, partition, query, page, floor, counted_at) {
+        let (logs, floors) = (&self.committed_logs, (floor.by_primary, floor.early));
+        if let Err(what) = scans_and_watches::scanned(logs, partition, query, page, floors, counted_at) {
             self.violated("scans", format!("{partition}: {what}"));
         }
     }

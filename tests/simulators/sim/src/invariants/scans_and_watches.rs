@@ -68,11 +68,16 @@ pub(super) fn scanned(
     partition: PartitionId,
     query: &RangeQuery,
     page: &Page,
-    floor: Seq,
+    (floor, early): (Seq, Seq),
     counted_at: Option<Micros>,
 ) -> Verdict {
     if page.at < floor {
         return Err(format!("a page shows version {}, but {floor} was acknowledged before the scan began", page.at));
+    }
+    // P103 (early answers): a page need not wait for those that leave its range alone.
+    let later = (page.at.0 + 1..=early.0).filter_map(|seq| committed_logs.get(partition, Seq(seq)));
+    if let Some(missed) = later.flat_map(users).find(|change| query.range.contains(&change.key)) {
+        return Err(format!("a page shows version {}, but {missed:?} was acknowledged before the scan began", page.at));
     }
     let mut state = state_at(committed_logs, partition, page.at)?;
     if let Some(now) = counted_at {

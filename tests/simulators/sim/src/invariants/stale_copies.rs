@@ -50,7 +50,7 @@ impl Copies {
         let Some(DiskCopy { starts, logs }) = &self.copy else { return Ok(()) };
         let (promised, last) = logs[site.partition.0 as usize];
         let is_lacking = match message.body {
-            Body::Appended { seq } => message.term > promised || seq > last,
+            Body::Appended { seq } | Body::Early { seq, .. } => message.term > promised || seq > last,
             Body::Sealed { .. } => message.term > promised,
             _ => false,
         };

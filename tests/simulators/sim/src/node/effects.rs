@@ -6,16 +6,21 @@ use crate::crash_trap::{Moment, Output};
 use crate::disk::{Disk, PartitionData};
 use crate::event_queue::{GRANT, MS};
 use crate::events::{
-    Envelope, Fault, NodeInput, ProcessEvent, RequestBody, StateJob, ToViewleaders, ViewleaderEvent, WorldEvent,
+    Envelope, Fault, NodeInput, ProcessEvent, Request, RequestBody, StateJob, ToViewleaders, ViewleaderEvent,
+    WorldEvent,
 };
 use crate::invariants::Site;
 use crate::network::Endpoint;
 use crate::world::QUIET_START;
 use bytes::Bytes;
-use replcore::{Answer, Apply, Body, Effect, Event, Message, State, StateDamaged, TransactionMessage};
+use replcore::{
+    Answer, Apply, Body, Early, Effect, Event, Forwarder, Message, RequestHandle, State, StateDamaged,
+    TransactionMessage,
+};
 use std::collections::BTreeMap;
 use types::{
     Epoch, Expiry, Generation, LeaseId, Lifetime, NodeId, PartitionId, Record, RecordKey, RecordKind, Seq, Term, Time,
+    View,
 };
 
 /// Far fewer than in production, like the records of a partition.
@@ -27,6 +32,9 @@ pub(super) struct PartitionState<'a> {
     pub(super) partition: PartitionId,
     pub(super) timers: &'a BTreeMap<(PartitionId, Bytes), Expiry>,
     pub(super) time: Time,
+    pub(super) requests: &'a BTreeMap<RequestHandle, Request>,
+    /// The node's view, if all other nodes are distant.
+    pub(super) distant: Option<&'a View>,
 }
 
 impl State for PartitionState<'_> {
@@ -35,6 +43,14 @@ impl State for PartitionState<'_> {
             return Err(StateDamaged);
         }
         Ok(self.kept.and_then(|kept| kept.records.get(key)).cloned())
+    }
+
+    fn forwarder(&self, request: RequestHandle) -> Option<Forwarder> {
+        self.requests.get(&request)?.forwarder
+    }
+
+    fn distant_primary(&self, partition: PartitionId) -> Option<NodeId> {
+        self.distant?.configuration(partition)?.primary()
     }
 
     fn time(&self) -> Time {
@@ -78,7 +94,8 @@ impl Node {
         let disk = &ctx.disks[self.machine];
         let damaged = disk.is_damaged(partition);
         let kept = disk.live(partition, replica.meta().generation);
-        let state = PartitionState { kept, damaged, partition, timers: &process.timers, time };
+        let (requests, distant) = (&process.requests, disk.view.as_deref().filter(|_| ctx.plan.has_distances));
+        let state = PartitionState { kept, damaged, partition, timers: &process.timers, time, requests, distant };
         let mut effects = Vec::new();
         let confirmed_before = replica.confirms_from();
         replica.step(event, &state, &mut effects);
@@ -106,9 +123,20 @@ impl Node {
     fn shown(&self, partition: PartitionId, effects: &[Effect], now: types::Time) -> Vec<(Bytes, Seq, types::Time)> {
         let mut shown = Vec::new();
         for effect in effects {
-            let (Effect::Reply { handle, answer }, Some(process)) = (effect, &self.process) else { continue };
+            let Some(process) = &self.process else { continue };
+            let (handle, answer) = match effect {
+                Effect::Reply { handle, answer } => (handle, answer),
+                Effect::Send { message: Message { body: Body::Early { content, .. }, .. }, .. } => {
+                    let Early::Answer(ticket, answer) = &**content else { continue };
+                    let has_ticket = |it: &Request| it.forwarder.is_some_and(|it| it.ticket == *ticket);
+                    let mut requests = process.requests.iter().filter(|(_, it)| it.partition == partition);
+                    let Some((handle, _)) = requests.find(|(_, it)| has_ticket(it)) else { continue };
+                    (handle, answer)
+                }
+                _ => continue,
+            };
             match (process.requests.get(handle).map(|request| &request.body), answer) {
-                (Some(RequestBody::Get(key) | RequestBody::VouchedGet(key, _)), Answer::Found(record)) => {
+                (Some(RequestBody::Get(key)), Answer::Found(record)) => {
                     shown.push((key.clone(), record.seq, now));
                 }
                 (Some(RequestBody::Range(query, _)), Answer::Page(page)) if !query.is_draft => {
@@ -230,7 +258,22 @@ impl Node {
                 ctx.invariants.sending(site, &message);
                 self.post(ctx, to, partition, message);
             }
+            Effect::PassOn { ticket, seq, answer } => {
+                ctx.invariants.passing_on(now, site, seq);
+                ctx.trace
+                    .note(now, &[17, machine as u64, seq.0], || format!("{name}: {partition} passes on {answer:?}"));
+                if let Some(request) = process.tickets.remove(&ticket) {
+                    ctx.counts.early_answers += 1;
+                    self.answer(ctx, &request, answer);
+                }
+            }
             Effect::SendToPartition { partition: to, message } => {
+                if let replcore::TransactionBody::Yes { prepared, .. } = message.body
+                    && !process.serving.contains_key(&partition)
+                {
+                    ctx.counts.early_votes += 1;
+                    ctx.invariants.passing_on(now, site, prepared);
+                }
                 let view = ctx.disks[machine].view.as_ref();
                 let primary = view.and_then(|view| view.primary(to)).map(|primary| (primary.id, primary.incarnation));
                 let numbers = [14, machine as u64, u64::from(to.0), message.attempt.term.0, message.attempt.counter];

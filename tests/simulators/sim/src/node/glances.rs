@@ -26,9 +26,23 @@ impl Node {
         let (time, partition) = (self.time(ctx), request.partition);
         let process = self.process.as_mut()?;
         // A glance must not read the state.
-        let state = PartitionState { kept: None, damaged: true, partition, timers: &process.timers, time };
+        let state = PartitionState {
+            kept: None,
+            damaged: true,
+            partition,
+            timers: &process.timers,
+            time,
+            requests: &process.requests,
+            distant: None,
+        };
         let mut glances = Glances::new(query.clone());
-        glances.take(process.replicas.get_mut(partition.0 as usize)?, &state, *at, &mut process.rounds)?;
+        glances.take(
+            process.replicas.get_mut(partition.0 as usize)?,
+            &state,
+            *at,
+            request.vouched,
+            &mut process.rounds,
+        )?;
         Some((glances, time))
     }
 

@@ -6,12 +6,12 @@ use crate::event_queue::{GRANT, MS};
 use crate::events::{NodeInput, ProcessEvent, Request, RequestBody, WorldEvent};
 use crate::network::Endpoint;
 use replcore::{
-    Answer, Body, CountAnswer, Delays, Event, Message, Proposal, Replica, RequestDigest, RequestHandle,
-    TransactionProposal, Verdict, check_message,
+    Answer, Body, CountAnswer, Delays, Event, Forwarder, Message, Proposal, Replica, RequestDigest, RequestHandle,
+    Ticket, TransactionProposal, Verdict, check_message,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use types::{EndedGrants, Epoch, ErrorCode, FencingToken, NodeId, PartitionId, ProtocolLevel, Seq, Stamp};
+use types::{EndedGrants, Epoch, ErrorCode, FencingToken, NodeId, PartitionId, ProtocolLevel, Seq, Stamp, Term};
 
 impl Node {
     pub(super) fn run(&mut self, ctx: &mut Context) {
@@ -245,18 +245,21 @@ impl Node {
 
     pub(super) fn begin(&mut self, ctx: &mut Context, request: Request) {
         let forget_before = Stamp(self.now_ms(ctx).saturating_sub(ctx.plan.request_memory_ms));
-        let vouched_get = self.vouched_get(ctx, &request);
+        let forwarding = self.forwarding(ctx, &request);
         // A node knows the time only once it is accepted.
         let arrived_ms = if self.is_accepted() { self.time(ctx).earliest_ms } else { 0 };
         let Some(process) = &mut self.process else { return };
         if process.accepted_at.is_none() {
             return self.answer(ctx, &request, Answer::Error(ErrorCode::Unavailable));
         }
-        if let Some((node, body)) = vouched_get {
-            let forwarded = WorldEvent::Request { node, request: Request { body, ..request } };
-            return ctx.send(Endpoint::Node(self.machine), Endpoint::Node(node), forwarded);
-        }
         process.handles += 1;
+        if let Some((node, vouched)) = forwarding {
+            let ticket = Ticket(((self.machine as u64) << 48) + (process.start << 32) + process.handles);
+            let forwarder = ctx.disks[self.machine].id.map(|node| Forwarder { node, ticket });
+            let request = Request { vouched, forwarder: forwarder.filter(|_| ctx.plan.has_distances), ..request };
+            process.tickets.extend(request.forwarder.map(|_| (ticket, request.clone())));
+            return ctx.send(Endpoint::Node(self.machine), Endpoint::Node(node), WorldEvent::Request { node, request });
+        }
         let (handle, partition) = (RequestHandle(process.handles), request.partition);
         if let RequestBody::Mutate { id, .. } | RequestBody::Transact { id, .. } = &request.body
             && process.level < ProtocolLevel::V0_8
@@ -264,8 +267,7 @@ impl Node {
             ctx.invariants.arrived_at_level_0_7(*id);
         }
         let event = match &request.body {
-            RequestBody::Get(key) => Event::read(handle, key.clone(), None),
-            RequestBody::VouchedGet(key, term) => Event::read(handle, key.clone(), Some(*term)),
+            RequestBody::Get(key) => Event::Read { handle, key: key.clone() },
             RequestBody::Range(query, at) => {
                 if let Some(id) = query.snapshot {
                     process.opened_at_ms.entry((partition, id)).or_insert(arrived_ms);
@@ -303,6 +305,7 @@ impl Node {
         };
         let expire = ProcessEvent::Input(NodeInput::Expire { partition, handle });
         ctx.process(request.timeout, self.machine, process.start, expire);
+        let event = event.vouched(request.vouched);
         process.requests.insert(handle, request);
         self.step(ctx, partition, event);
     }
@@ -319,12 +322,15 @@ impl Node {
         Some(replcore::VouchingNode { node: ctx.disks[self.machine].id?, has_damaged_replica })
     }
 
-    /// P17 (confirmed reads): if this node can vouch for a get, the machine of the primary and what to send there.
-    fn vouched_get(&self, ctx: &Context, request: &Request) -> Option<(usize, RequestBody)> {
-        let RequestBody::Get(key) = &request.body else { return None };
+    /// If this node forwards the request: the machine of the primary, and the term for which it vouches. With distances, learners
+    /// and the followers of larger groups ask for early answers too. They must get none.
+    fn forwarding(&self, ctx: &Context, request: &Request) -> Option<(usize, Option<Term>)> {
         let configuration = ctx.disks[self.machine].view.as_ref()?.configuration(request.partition)?;
-        let term = self.vouching_node(ctx)?.vouched_term(configuration)?;
-        Some((*ctx.machine_of.get(&configuration.primary()?)?, RequestBody::VouchedGet(key.clone(), term)))
+        let vouched = self.vouching_node(ctx)?.vouched_term(configuration);
+        let forwards = ctx.plan.has_distances || vouched.is_some() && matches!(request.body, RequestBody::Get(_));
+        let is_new = request.vouched.is_none() && request.forwarder.is_none();
+        let primary = *ctx.machine_of.get(&configuration.primary()?)?;
+        (forwards && is_new && primary != self.machine).then_some((primary, vouched))
     }
 
     pub(crate) fn send_receipt(&self, ctx: &mut Context, client: usize, batch: u64) {

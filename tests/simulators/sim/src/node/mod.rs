@@ -70,6 +70,8 @@ struct RunningProcess {
     /// That of the newest view. Replicas also hear of older ones here, but a real node passes on only newer ones.
     level: types::ProtocolLevel,
     requests: BTreeMap<RequestHandle, Request>,
+    /// P103 (early answers): the requests that it has forwarded. Their ordinary answers go straight to the clients.
+    tickets: BTreeMap<replcore::Ticket, Request>,
     /// P31 (expired keys): the time that had certainly come when each list arrived, and each snapshot.
     listed_at_ms: BTreeMap<RequestHandle, u64>,
     opened_at_ms: BTreeMap<(PartitionId, types::RangeSnapshotId), u64>,
@@ -185,6 +187,7 @@ impl Node {
             told_view: None,
             level: types::ProtocolLevel::V0_7,
             requests: BTreeMap::new(),
+            tickets: BTreeMap::new(),
             listed_at_ms: BTreeMap::new(),
             opened_at_ms: BTreeMap::new(),
             handles: start << 32,

@@ -80,6 +80,7 @@ fn simulations_are_eventful() {
     assert!(all.answered > 60 * 30 && all.unknown > 10, "{all:?}");
     assert!(all.crashes > 60 && all.records_lost > 30 && all.terms_served > 60 * 2, "{all:?}");
     assert!(all.early_rises > 20 && all.late_rises > 10, "{all:?}");
+    assert!(all.early_answers > 30 && all.early_votes > 5, "{all:?}");
     assert!(all.exactly_fenced > 60 && all.leases_cleared > 20, "{all:?}");
     let calm = sim::run(0, Some(Scenario::Calm), TraceDetail::Nothing).counts;
     assert!(calm.crashes == 0 && calm.unknown == 0 && calm.answered == calm.operations, "{calm:?}");
