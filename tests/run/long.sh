@@ -100,8 +100,9 @@ for suite in "${suites[@]}"; do
         power) # 150 power cuts under load, with both engines
             tester dht-chaos run --rapid --rounds 50 --faults power-one,power-majority,power-all \
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;
-        chaos) # real processes, ten minutes of faults
-            tester dht-chaos run --minutes 10 ;;
+        chaos) # real processes, ten minutes of faults, and four with delay between zones
+            tester dht-chaos run --minutes 10
+            tester dht-chaos run --minutes 4 --zones 3 --zone-delay 6 --floor 10 ;;
         zones) # real processes in three zones, which die while groups merge and split; needs root
             # Two cores can't run 15 servers with the usual load, or with proxies: those would delay all messages by half a second.
             tester dht-chaos run --minutes 5 --netns --nodes 12 --zones 3 --partitions 32 --clients 1 \

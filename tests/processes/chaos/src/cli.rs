@@ -66,6 +66,9 @@ pub(crate) struct RunFlags {
     /// Number of zones, to which the servers are dealt in turn.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=32))]
     pub(crate) zones: u8,
+    /// The least round trip between zones, in milliseconds. Clients are in the first zone.
+    #[arg(long, value_name = "MS", default_value_t = 0, conflicts_with = "netns", value_parser = clap::value_parser!(u8).range(..=50))]
+    pub(crate) zone_delay: u8,
     /// Number of viewleaders: 1, 3 or 5.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = odd_count)]
     pub(crate) viewleaders: u8,
@@ -254,6 +257,9 @@ impl RunFlags {
         if self.zones > 1 {
             words.push(format!("--zones {}", self.zones));
         }
+        if self.zone_delay > 0 {
+            words.push(format!("--zone-delay {}", self.zone_delay));
+        }
         if !self.engine.is_empty() {
             let names: Vec<&str> = self.engine.iter().map(|engine| engine.name()).collect();
             words.push(format!("--engine {}", names.join(",")));
@@ -296,7 +302,7 @@ mod tests {
     #[test]
     fn the_recorded_command_repeats_the_run() {
         let line = "dht-chaos run --minutes 2 --nodes 4 --faults kill,cut --workloads sets --clients 2 --floor 7 \
-                    --engine redb,sled --secure --preferred-primary --rapid";
+                    --engine redb,sled --secure --preferred-primary --rapid --zones 3 --zone-delay 4";
         let Command::Run(flags) = parse(line).unwrap().command else { panic!("not a run") };
         let Command::Run(again) = parse(&flags.command(9)).unwrap().command else { panic!("not a run") };
         assert_eq!(again.command(9), flags.command(9));

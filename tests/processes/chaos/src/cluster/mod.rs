@@ -17,7 +17,7 @@ mod verification;
 mod work_directory;
 
 use crate::error::Error;
-use crate::network::{ClusterNetwork, LinkState};
+use crate::network::{ClusterNetwork, LinkState, Zones};
 use crate::random::Random;
 use client::Leaders;
 use daemon::identity_directory::IdentityDirectory;
@@ -56,6 +56,8 @@ pub(crate) struct ClusterShape {
     /// Unused slots for storage nodes that join later.
     pub(crate) spares: u8,
     pub(crate) zones: u8,
+    /// The round trip between zones.
+    pub(crate) zone_delay: Duration,
     pub(crate) partitions: u32,
     pub(crate) replication: u8,
     /// Of each storage node, spares included. A bug in one engine can't destroy all copies if they are mixed.
@@ -100,7 +102,9 @@ impl TestCluster {
                 work_directory::remember_namespaces();
                 ClusterNetwork::namespaces(count, random)?
             }
-            false => ClusterNetwork::proxies(count, random)?,
+            false => {
+                ClusterNetwork::proxies(count, Zones { count: shape.zones, round_trip: shape.zone_delay }, random)?
+            }
         };
         let viewleaders = usize::from(shape.viewleaders);
         let slot = |index: usize| {

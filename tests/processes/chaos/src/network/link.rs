@@ -30,12 +30,18 @@ pub(crate) struct Link {
     state: watch::Sender<LinkState>,
     /// Bytes held back, delayed or lost. Only grows.
     affected: AtomicU64,
+    /// What each piece takes in any state. This is no fault.
+    latency: Duration,
 }
 
 /// The loss has broken the connection.
 pub(super) struct Broken;
 
 impl Link {
+    pub(super) fn new(latency: Duration) -> Link {
+        Link { latency, ..Link::default() }
+    }
+
     pub(crate) fn set(&self, state: LinkState) {
         self.state.send_replace(state);
     }
@@ -49,6 +55,9 @@ impl Link {
     /// # Errors
     /// [`Broken`] if the connection should break.
     pub(super) async fn pass(&self, bytes: u64, mut random: impl FnMut() -> u64) -> Result<(), Broken> {
+        if !self.latency.is_zero() {
+            tokio::time::sleep(self.latency).await;
+        }
         let mut state = self.state.subscribe();
         let affect = || self.affected.fetch_add(bytes, Ordering::Relaxed);
         let now = *state.borrow_and_update();

@@ -9,7 +9,7 @@ use crate::random::Random;
 pub(crate) use link::{LinkState, RETRANSMIT_AFTER};
 use namespaces::Namespaces;
 use proxies::Proxies;
-pub(crate) use proxies::ServerAddress;
+pub(crate) use proxies::{ServerAddress, Zones};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use tokio::process::Command;
@@ -37,12 +37,12 @@ pub(crate) enum ClusterNetwork {
 
 impl ClusterNetwork {
     /// Connects `count` servers through proxies.
-    pub(crate) fn proxies(count: u8, random: &mut Random) -> Result<ClusterNetwork, Error> {
+    pub(crate) fn proxies(count: u8, zones: Zones, random: &mut Random) -> Result<ClusterNetwork, Error> {
         let (claim, network) = claim_network(random)?;
         let on = |last: u8| SocketAddr::from((Ipv4Addr::new(127, network.0, network.1, last), PORT));
         let server = |index| ServerAddress { address: on(FIRST_PROCESS + index), proxy: on(FIRST_PROXY + index) };
         let servers: Vec<ServerAddress> = (0..count).map(server).collect();
-        Ok(ClusterNetwork::Proxies { network: Proxies::new(&servers), servers, _claim: claim })
+        Ok(ClusterNetwork::Proxies { network: Proxies::new(&servers, zones), servers, _claim: claim })
     }
 
     /// Connects `count` servers through network namespaces.

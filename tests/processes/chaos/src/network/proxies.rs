@@ -37,6 +37,21 @@ pub(crate) struct ServerAddress {
     pub(crate) proxy: SocketAddr,
 }
 
+/// Servers are dealt to the zones in turn, and clients are in the first one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Zones {
+    pub(crate) count: u8,
+    pub(crate) round_trip: Duration,
+}
+
+impl Zones {
+    /// A link between the zones of these two slots.
+    fn link(self, from: usize, to: usize) -> Arc<Link> {
+        let is_within = from.abs_diff(to).is_multiple_of(self.count.into());
+        Arc::new(Link::new(if is_within { Duration::ZERO } else { self.round_trip / 2 }))
+    }
+}
+
 /// The links by source and destination address.
 type Links = BTreeMap<(IpAddr, IpAddr), Arc<Link>>;
 
@@ -49,18 +64,23 @@ pub(crate) struct Proxies {
 #[derive(Debug)]
 struct ServerProxy {
     server: ServerAddress,
+    to_clients: Arc<Link>,
     /// The listener and the connections that it has accepted. `None` if the proxy is closed.
     open: Mutex<Option<JoinSet<()>>>,
 }
 
 impl Proxies {
     /// Creates the network with all proxies closed and all links open.
-    pub(crate) fn new(servers: &[ServerAddress]) -> Proxies {
-        let ends = || servers.iter().map(|server| server.address.ip());
+    pub(crate) fn new(servers: &[ServerAddress], zones: Zones) -> Proxies {
+        let ends = || servers.iter().map(|server| server.address.ip()).enumerate();
         let pairs = ends().flat_map(|from| ends().map(move |to| (from, to)));
-        let links = pairs.map(|pair| (pair, Arc::new(Link::default()))).collect();
-        let proxies =
-            servers.iter().map(|server| ServerProxy { server: server.clone(), open: Mutex::new(None) }).collect();
+        let links = pairs.map(|(from, to)| ((from.1, to.1), zones.link(from.0, to.0))).collect();
+        let proxy = |(index, server): (usize, &ServerAddress)| ServerProxy {
+            server: server.clone(),
+            to_clients: zones.link(0, index),
+            open: Mutex::new(None),
+        };
+        let proxies = servers.iter().enumerate().map(proxy).collect();
         Proxies { links: Arc::new(links), proxies }
     }
 
@@ -85,7 +105,7 @@ impl Proxies {
             }
         };
         let mut serving = JoinSet::new();
-        serving.spawn(serve(listener, proxy.server.clone(), self.links.clone()));
+        serving.spawn(serve(listener, proxy.server.clone(), self.links.clone(), proxy.to_clients.clone()));
         *proxy.open.lock() = Some(serving);
         Ok(())
     }
@@ -99,8 +119,7 @@ impl Proxies {
 }
 
 /// Accepts connections until the proxy is closed.
-async fn serve(listener: TcpListener, server: ServerAddress, links: Arc<Links>) {
-    let open = Arc::new(Link::default());
+async fn serve(listener: TcpListener, server: ServerAddress, links: Arc<Links>, to_clients: Arc<Link>) {
     let mut connections = JoinSet::new();
     let mut random = Random::new(u64::from(server.address.port()));
     loop {
@@ -113,7 +132,7 @@ async fn serve(listener: TcpListener, server: ServerAddress, links: Arc<Links>) 
             }
         };
         while connections.try_join_next().is_some() {}
-        let link = |from: IpAddr, to: IpAddr| links.get(&(from, to)).unwrap_or(&open).clone();
+        let link = |from: IpAddr, to: IpAddr| links.get(&(from, to)).unwrap_or(&to_clients).clone();
         let (there, back) = (link(from.ip(), server.address.ip()), link(server.address.ip(), from.ip()));
         let (target, random) = (server.address, Random::new(random.next()));
         connections.spawn(async move {
@@ -184,7 +203,7 @@ mod tests {
         });
         // The test connects from the address of the echo server, so both ends are the same server.
         let server = ServerAddress { address, proxy: free };
-        let proxies = Proxies::new(std::slice::from_ref(&server));
+        let proxies = Proxies::new(std::slice::from_ref(&server), Zones { count: 1, round_trip: Duration::ZERO });
         proxies.open(0).await.unwrap();
         (proxies, server)
     }

@@ -110,6 +110,7 @@ fn shape(flags: &RunFlags, seed: u64, secure: bool, kinds: &[FaultKind]) -> Clus
         nodes: flags.nodes,
         spares: SPARES,
         zones: flags.zones,
+        zone_delay: Duration::from_millis(flags.zone_delay.into()),
         partitions: flags.partitions,
         replication: REPLICATION,
         preferred_primary: flags.preferred_primary.unwrap_or_else(|| Random::part(seed, DRAWS_PRIMARIES).below(3) == 0),

@@ -380,3 +380,16 @@ fn only_reports_can_be_replayed() {
     assert_eq!(output.status.code(), Some(2), "{}", text(&output));
     assert_eq!(text(&output).lines().count(), 1, "{}", text(&output));
 }
+
+/// P103 (early answers). Guards against a write that a follower has confirmed, and that a failover, a read or a backup then misses.
+#[test]
+#[ignore = "slow"]
+fn early_answers_survive_kills_pauses_and_power_cuts() {
+    let directory = temporary_directory();
+    let line = format!(
+        "matrix {SMALL_CLUSTER} --zones 3 --zone-delay 6 --rapid --seed 1 --floor 0 \
+         --faults kill,pause,power-all --workloads registers,sets,bank,backup"
+    );
+    let output = dht_chaos(directory.path(), &line).output().unwrap();
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
+}
