@@ -153,13 +153,17 @@ impl Namespace {
         self.shared.in_time(answer.map(Result::ok)).await
     }
 
-    /// Carries out a request that changes nothing. One that `scans` runs on another thread.
-    pub(crate) async fn read<T: Send + 'static>(
+    /// Carries out a request that changes nothing, on the newest state that this front has. To be linearizable, it must follow
+    /// [`Namespace::current`] or a write. A request that `scans` runs on another thread.
+    pub(crate) async fn read_published<T: Send + 'static>(
         &self,
         scans: bool,
         request: impl FnOnce(&mut Draft, &Head) -> Result<T, Refusal> + Send + 'static,
     ) -> Finished<T> {
-        let snapshot = self.current().await?;
+        let snapshot = match self.published() {
+            Ok(snapshot) => snapshot,
+            Err(_) => self.current().await?,
+        };
         let mut draft = self.shared.draft(&snapshot);
         let known = snapshot.clone();
         let answer = blocking::run_if(scans, move || request(&mut draft, &known.head)).await?;

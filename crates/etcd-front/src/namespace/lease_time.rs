@@ -38,6 +38,19 @@ struct Known {
     vague_until_ms: i64,
 }
 
+/// A wait for the store.
+#[must_use]
+pub(super) struct Wait {
+    began_ms: i64,
+}
+
+/// What a commit changes in [`Known`].
+#[derive(Clone, Copy)]
+pub(super) struct Vagueness {
+    lapses: u64,
+    until_ms: i64,
+}
+
 /// When the front first saw each end of the log, by slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sightings {
@@ -117,19 +130,20 @@ impl LeaseTime {
         self.uptime.now_ms() - self.known.lock().skipped_ms
     }
 
-    /// Waits for the store. A long wait hardly counts, so that no lease ends while its grant is being committed. Only the writer may
-    /// call this, or the time would be skipped twice.
-    pub(super) async fn skip<T>(&self, call: impl Future<Output = T>) -> T {
-        let began_ms = self.uptime.now_ms();
-        let outcome = call.await;
-        let skipped_ms = self.uptime.now_ms() - began_ms - COUNTED_WAIT.as_millis() as i64;
+    /// Only the writer may call this, and its waits must not overlap. Otherwise time would be skipped twice.
+    pub(super) fn begin_wait(&self) -> Wait {
+        Wait { began_ms: self.uptime.now_ms() }
+    }
+
+    /// A long wait hardly counts, so that no lease ends while its grant is being committed.
+    pub(super) fn end_wait(&self, wait: Wait) {
+        let skipped_ms = self.uptime.now_ms() - wait.began_ms - COUNTED_WAIT.as_millis() as i64;
         if skipped_ms > 0 {
             self.change(|known, _| {
                 known.skipped_ms += skipped_ms;
                 known.lapses = None;
             });
         }
-        outcome
     }
 
     /// The watch has reported this head.
@@ -202,22 +216,23 @@ impl LeaseTime {
     }
 
     /// Whether another front may know better when the leases of this state end. That is the case after this front has
-    /// started, or was cut off. Also returns a function to call when the state is committed.
-    pub(super) fn is_vague(&self, state: &State) -> (bool, impl FnOnce() + use<'_>) {
-        let lapses = Some(self.uptime.lapses());
+    /// started, or was cut off. Pass the second result to [`LeaseTime::note_commit`] when the state is committed.
+    pub(super) fn is_vague(&self, state: &State) -> (bool, Vagueness) {
+        let lapses = self.uptime.lapses();
         let now_ms = self.now_ms();
         let known = self.known.lock();
-        let until_ms = if known.lapses == lapses {
+        let until_ms = if known.lapses == Some(lapses) {
             known.vague_until_ms
         } else {
             state.deadlines_ms().map(|(_, ms)| ms).max().unwrap_or(i64::MIN)
         };
-        let note_commit = move || {
-            self.change(|known, _| {
-                known.lapses = lapses;
-                known.vague_until_ms = until_ms;
-            });
-        };
-        (now_ms < until_ms, note_commit)
+        (now_ms < until_ms, Vagueness { lapses, until_ms })
+    }
+
+    pub(super) fn note_commit(&self, vagueness: Vagueness) {
+        self.change(|known, _| {
+            known.lapses = Some(vagueness.lapses);
+            known.vague_until_ms = vagueness.until_ms;
+        });
     }
 }

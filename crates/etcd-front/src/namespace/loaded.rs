@@ -1,12 +1,12 @@
 //! This front's state of a namespace: follows the log, appends to it, and publishes what is committed.
 
-use super::lease_time::Sightings;
+use super::lease_time::{Sightings, Vagueness};
 use super::shared::{Outage, Proof, Shared, Snapshot};
 use super::upkeep::Upkeep;
 use crate::blocking;
 use crate::machine::{Draft, Replay, State};
 use crate::refusal::Refusal;
-use crate::storage::{Error, Gap, Head, Precedence, Swap};
+use crate::storage::{Error, Gap, Head, Precedence, PreparedSwap, Swap};
 use futures::FutureExt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -47,6 +47,17 @@ pub(super) struct LoadedNamespace {
     /// The serial number of the newest version at the last pruning.
     pruned_at: u64,
     upkeep: Upkeep,
+}
+
+/// A commit whose outcome is not known yet.
+pub(super) struct Proposal {
+    pub(super) head: Head,
+    pub(super) state: State,
+    pub(super) began: Instant,
+    /// By the clock of the leases.
+    began_ms: i64,
+    ticket: u64,
+    vagueness: Vagueness,
 }
 
 /// A commit that has won.
@@ -193,40 +204,67 @@ impl LoadedNamespace {
         draft: &Draft,
         precedence: Precedence,
     ) -> Result<Option<Committed>, Error> {
-        let shared = self.shared.clone();
+        let (proposal, swap) = self.propose(before, draft, precedence);
+        let swap = self.call(swap.send()).await?;
+        Ok(self.settle(before, proposal, swap))
+    }
+
+    /// Prepares a commit. `before` may be the head of a proposal that is still in flight.
+    pub(super) fn propose(&mut self, before: &Head, draft: &Draft, precedence: Precedence) -> (Proposal, PreparedSwap) {
+        let shared = &self.shared;
         let mut head = before.clone();
         let state = draft.state.clone();
-        let now_ms = shared.now_ms();
-        let (is_vague, note_commit) = shared.retained.leases.is_vague(&state);
-        head.describe(&state, now_ms);
+        let began_ms = shared.now_ms();
+        let (is_vague, vagueness) = shared.retained.leases.is_vague(&state);
+        head.describe(&state, began_ms);
         head.is_lease_left_vague = is_vague;
         head.cluster = shared.log.cluster();
+        // P112 (chains of commits): if this commit fails, no other one may store the head that its successor expects.
+        head.nonce = shared.log.new_id();
+        // A writer whose chain goes on doesn't wait for work, and would not notice the checkpoint.
+        let _is_saved = self.upkeep.saved().now_or_never();
         if let Some(checkpoint) = self.upkeep.offer(before) {
             head.name_checkpoint(checkpoint);
         }
-        let ticket = shared.ticket();
-        let swap = shared.log.swap(head, draft.log.clone().into(), precedence);
-        let swap = self.call(swap).await?;
+        let swap = shared.log.prepare_swap(head, draft.log.clone().into(), precedence);
+        let head = swap.head().clone();
+        (Proposal { head, state, began: Instant::now(), began_ms, ticket: shared.ticket(), vagueness }, swap)
+    }
+
+    /// Publishes a proposal if it has won. Call it in the order of the proposals, with the stored head that each was to replace.
+    pub(super) fn settle(&mut self, before: &Head, proposal: Proposal, swap: Swap) -> Option<Committed> {
+        let shared = self.shared.clone();
+        let Proposal { state, began, began_ms, ticket, vagueness, .. } = proposal;
+        self.note_answer(began);
         if matches!(swap, Swap::CheckpointLost) {
             self.upkeep.withdraw_offer();
         }
-        let Swap::Done { head, is_contended } = swap else { return Ok(None) };
-        let proof = Proof { ticket, replaced: before.stored().map(|found| (found.clone(), shared.ticket())) };
+        let Swap::Done { head, is_contended } = swap else { return None };
+        // P49 (revoked): a read that began after this commit can find any head that was in flight then.
+        let earlier = self.known.iter().flat_map(|known| &known.proof.replaced);
+        let mut replaced: Vec<_> = earlier.filter(|(_, ended)| *ended > ticket).cloned().collect();
+        replaced.extend(before.stored().map(|found| (found.clone(), shared.ticket())));
         shared.set_outage(Outage::CutOff, false);
-        note_commit();
-        let snapshot = self.publish(*head, state, proof);
-        self.upkeep.committed(&shared.log, &snapshot, before, now_ms);
-        Ok(Some(Committed { snapshot, is_contended }))
+        shared.retained.leases.note_commit(vagueness);
+        let snapshot = self.publish(*head, state, Proof { ticket, replaced });
+        self.upkeep.committed(&shared.log, &snapshot, before, began_ms);
+        Some(Committed { snapshot, is_contended })
     }
 
     /// Waits for a call to the store, and keeps leases from ending because of that wait.
     async fn call<T>(&mut self, call: impl Future<Output = T>) -> T {
         let began = Instant::now();
-        let outcome = self.shared.retained.leases.skip(call).await;
-        if began.elapsed() > OUTAGE {
+        let wait = self.shared.retained.leases.begin_wait();
+        let outcome = call.await;
+        self.shared.retained.leases.end_wait(wait);
+        self.note_answer(began);
+        outcome
+    }
+
+    fn note_answer(&mut self, call_began: Instant) {
+        if call_began.elapsed() > OUTAGE {
             self.expires_after = Instant::now() + RENEWAL_TIME;
         }
-        outcome
     }
 
     /// The state at a head that was read after this call began. `None`: the caller must let go of all states, and then call
@@ -256,7 +294,7 @@ impl LoadedNamespace {
                 shared.credentials.send_replace(Some(valid.to_vec()));
             }
         }
-        Ok((head?, Proof { ticket, replaced: None }))
+        Ok((head?, Proof { ticket, replaced: Vec::new() }))
     }
 
     async fn follow_log(&mut self) -> Result<Option<Arc<Snapshot>>, Error> {
@@ -419,22 +457,28 @@ impl LoadedNamespace {
         snapshot
     }
 
-    /// Frees a little of what compactions have dropped: more than was written since the last call, so it keeps up with any load.
+    /// Publishes the state again, if some of it can be [pruned](LoadedNamespace::pruned).
     pub(super) async fn prune(&mut self) {
-        let due = self.forgets.take_if(|(at, _)| *at <= Instant::now());
-        let Some(known) = self.known.clone() else { return };
-        if self.shared.published.borrow().is_err() {
+        let Some(known) = self.known.clone().filter(|_| self.shared.published.borrow().is_ok()) else {
+            self.forgets.take_if(|(at, _)| *at <= Instant::now());
             return;
+        };
+        if let Some(state) = self.pruned(&known.state).await {
+            self.publish(known.head.clone(), state, known.proof.clone());
         }
-        let serial = known.state.keys.serial();
+    }
+
+    /// Frees a little of what compactions have dropped: more than was written since the last call, so it keeps up with any load.
+    /// `None` if there is nothing to free.
+    pub(super) async fn pruned(&mut self, state: &State) -> Option<State> {
+        let due = self.forgets.take_if(|(at, _)| *at <= Instant::now());
+        let serial = state.keys.serial();
         let written = serial.saturating_sub(self.pruned_at);
         self.pruned_at = serial;
-        if due.is_none() && !known.state.keys.needs_pruning() {
-            return;
+        if due.is_none() && !state.keys.needs_pruning() {
+            return None;
         }
-        let head = known.head.clone();
-        let mut state = known.state.clone();
-        let proof = known.proof.clone();
+        let mut state = state.clone();
         let events_max = (PRUNED_EVENTS_MIN + 2 * written).min(64 * PRUNED_EVENTS_MIN);
         let prune = move || {
             if let Some((_, revision)) = due {
@@ -443,7 +487,6 @@ impl LoadedNamespace {
             state.keys.prune(events_max as usize);
             state
         };
-        let state = blocking::run(prune).await;
-        self.publish(head, state, proof);
+        Some(blocking::run(prune).await)
     }
 }

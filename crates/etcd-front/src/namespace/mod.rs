@@ -8,14 +8,18 @@
 //! watches ◄─── announcer ◄── each snapshot
 //! ```
 //!
+//! If the store is far away, the writer's commits overlap (`chain.rs`), and so do the reader's reads. `pace.rs` decides when.
+//!
 //! Only committed states are published, and each is at least as new as the one before. An idle namespace writes nothing.
 
 mod announcer;
+mod chain;
 mod handle;
 mod job;
 mod lease_time;
 mod loaded;
 mod memory;
+mod pace;
 mod reader;
 mod renewer;
 mod shared;

@@ -1,8 +1,11 @@
 //! Finds out whether other fronts have written, and whether the store still answers.
 
+use super::pace::Pace;
 use super::shared::{Outage, Proof, Published, Shared, Snapshot};
 use crate::refusal::Refusal;
 use crate::storage::{Error, Head};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -19,37 +22,66 @@ pub(super) async fn serve_reads(
     shared: Arc<Shared>,
     mut requests: mpsc::UnboundedReceiver<oneshot::Sender<Published>>,
 ) {
-    let mut waiting = Vec::new();
-    // P36 (etcd namespaces): a request that arrives while the head is being read waits for the next read.
-    while requests.recv_many(&mut waiting, usize::MAX).await > 0 {
-        let current = current(&shared).await;
-        for reader in waiting.drain(..) {
-            let _abandoned = reader.send(current.clone());
+    let mut pace = Pace::new();
+    let mut reads = FuturesUnordered::new();
+    loop {
+        let (in_flight, mut arrived) = (reads.len(), Vec::new());
+        let arrivals = async {
+            pace.ready(in_flight).await;
+            requests.recv_many(&mut arrived, usize::MAX).await
+        };
+        tokio::select! {
+            biased;
+            Some((began, readers, current)) = reads.next() => {
+                pace.note_end(Instant::now() - began);
+                answer(readers, &current);
+            }
+            count = arrivals => {
+                if count == 0 {
+                    return;
+                }
+                // P36 (etcd namespaces): a request never shares a read that began before it arrived.
+                let began = Instant::now();
+                pace.note_start(count);
+                reads.push(current(&shared).map(move |current| (began, arrived, current)));
+            }
         }
     }
+}
+
+fn answer(readers: Vec<oneshot::Sender<Published>>, current: &Published) {
+    for reader in readers {
+        let _abandoned = reader.send(current.clone());
+    }
+}
+
+/// P49 (revoked): whether the snapshot is at least as new as a head that was read after `ticket`.
+fn is_current(snapshot: &Snapshot, head: &Head, ticket: u64) -> bool {
+    let Proof { ticket: own_ticket, replaced } = &snapshot.proof;
+    // If a read that began after a commit finds the replaced head, the store has lost that commit.
+    let has_replaced = replaced.iter().any(|(replaced, ended)| *ended > ticket && head.stored() == Some(replaced));
+    snapshot.head == *head || *own_ticket > ticket || has_replaced
+}
+
+/// Makes the writer catch up with a head that was just read.
+fn ask_for(shared: &Shared, head: &Head, known: &Published) {
+    // The writer may be about to publish this version, and then needn't read it.
+    let is_behind = known.as_ref().map_or(0, |known| known.head.version()) < head.version();
+    shared.note_version(if is_behind { head.version() } else { Shared::UNKNOWN });
 }
 
 async fn current(shared: &Shared) -> Published {
     let ticket = shared.ticket();
     let head = shared.log.head().await.map_err(|error| Refusal::from(&error))?;
     shared.set_outage(Outage::CutOff, false);
-    let is_current = |snapshot: &Snapshot| {
-        let Proof { ticket: own_ticket, replaced } = &snapshot.proof;
-        // If a read that began after the commit finds the replaced head, the store has lost that commit.
-        let has_replaced =
-            replaced.as_ref().is_some_and(|(replaced, ended)| *ended > ticket && head.stored() == Some(replaced));
-        snapshot.head == head || *own_ticket > ticket || has_replaced
-    };
     let catch_up = async {
         let mut published = shared.published.subscribe();
         loop {
             let known = published.borrow_and_update().clone();
-            if known.as_deref().is_ok_and(is_current) {
+            if known.as_deref().is_ok_and(|known| is_current(known, &head, ticket)) {
                 return Some(known);
             }
-            // The writer may be about to publish this version, and then needn't read it.
-            let is_behind = known.as_ref().map_or(0, |known| known.head.version()) < head.version();
-            shared.note_version(if is_behind { head.version() } else { Shared::UNKNOWN });
+            ask_for(shared, &head, &known);
             // The head was just read, so "missing" is out of date: the namespace has been created again.
             let is_outdated = |refusal: &Refusal| *refusal == Refusal::from(&Error::Missing(shared.log.name().clone()));
             if known.as_ref().is_err_and(|refusal| *refusal != Refusal::NoLeader && !is_outdated(refusal)) {
@@ -78,23 +110,23 @@ pub(super) async fn poll_head(shared: Arc<Shared>) {
 
 /// Reads the head, however long that takes.
 async fn poll(shared: &Shared) {
-    let head = shared.or_outage(Outage::CutOff, read_until_answered(shared)).await;
+    let read = shared.or_outage(Outage::CutOff, read_until_answered(shared)).await;
     shared.set_outage(Outage::CutOff, false);
-    let is_published = match (&*shared.published.borrow(), &head) {
-        (Ok(known), Some(head)) => known.head == *head,
-        _ => false,
-    };
-    if !is_published {
-        shared.note_version(Shared::UNKNOWN);
+    let known = shared.published.borrow().clone();
+    match (&known, read) {
+        (Ok(snapshot), Some((head, ticket))) if is_current(snapshot, &head, ticket) => {}
+        (Ok(_), Some((head, _))) => ask_for(shared, &head, &known),
+        _ => shared.note_version(Shared::UNKNOWN),
     }
 }
 
-/// `None` if the store says why the head can't be read.
-async fn read_until_answered(shared: &Shared) -> Option<Head> {
+/// The head, and a ticket from before its read. `None` if the store says why the head can't be read.
+async fn read_until_answered(shared: &Shared) -> Option<(Head, u64)> {
     loop {
+        let ticket = shared.ticket();
         match shared.log.head().await {
             Err(error) if Refusal::from(&error) == Refusal::Timeout => sleep(RETRY_PAUSE).await,
-            head => return head.ok(),
+            head => return Some((head.ok()?, ticket)),
         }
     }
 }

@@ -40,8 +40,9 @@ pub(crate) struct Snapshot {
 pub(super) struct Proof {
     /// The [`Shared::ticket`] from before the call that has read or written its head.
     pub(super) ticket: u64,
-    /// If this front has committed it: the head that it has replaced, as that was stored, and a ticket from after the commit.
-    pub(super) replaced: Option<(Found, u64)>,
+    /// If this front has committed it: one item for that commit, and for each earlier one that was in flight with it. An item is the
+    /// head that the commit has replaced, as that was stored, and a ticket from after the commit.
+    pub(super) replaced: Vec<(Found, u64)>,
 }
 
 /// What a front keeps of a namespace even while the namespace is not loaded.

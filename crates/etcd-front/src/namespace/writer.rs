@@ -1,16 +1,18 @@
-//! Evaluates this front's writes in batches, and commits one batch at a time.
+//! Evaluates this front's writes in batches, and commits them. A front that writes alone has several in flight (`chain.rs`).
 //!
 //! Fronts race for the head, and alternate when they meet. Each then builds on the other's commit as watches report it (`tail.rs`).
 //! That is quick, but a write that takes long to evaluate would never win. For such a write, and for a batch that keeps losing, the
 //! writer waits in line, and the other fronts wait for it.
 
+use super::chain::{Chain, Link};
 use super::job::Job;
-use super::loaded::{Committed, LoadedNamespace};
-use super::shared::{Published, Shared, Snapshot};
+use super::loaded::LoadedNamespace;
+use super::pace::Pace;
+use super::shared::{Proof, Published, Shared, Snapshot};
 use crate::blocking;
 use crate::machine::Draft;
 use crate::refusal::Refusal;
-use crate::storage::{Error, Head, Precedence};
+use crate::storage::{Error, Head, Precedence, Swap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -33,6 +35,8 @@ const ECHOED_BYTES_MAX: usize = 256 << 10;
 pub(super) const LOSSES_MAX: u32 = 4;
 /// Time for a quick writer in the line to finish. Without it, each writer would join the line before the other has left.
 const LINE_PAUSE: Duration = Duration::from_millis(25);
+/// After the last sign of a rival, commits don't overlap for this long. A rival can't win against a head that changes all the time.
+const ALONE_AFTER: Duration = Duration::from_secs(2);
 
 pub(super) struct Writer {
     shared: Arc<Shared>,
@@ -47,6 +51,18 @@ pub(super) struct Writer {
     commit_time: Duration,
     losses: u32,
     has_long_work: bool,
+    pace: Pace,
+    /// From then on, commits may overlap.
+    alone_from: Instant,
+}
+
+/// How a chain of commits has ended.
+enum Ending {
+    Won {
+        /// Another writer has lost meanwhile.
+        is_contended: bool,
+    },
+    Lost,
 }
 
 /// What is to be committed together.
@@ -69,6 +85,8 @@ impl Writer {
             commit_time: Duration::ZERO,
             losses: 0,
             has_long_work: false,
+            pace: Pace::new(),
+            alone_from: Instant::now(),
         }
     }
 
@@ -116,10 +134,7 @@ impl Writer {
             known => (known, false),
         };
         let Some(known) = known else { return Ok(()) };
-        let evaluation = self.evaluate(&known, self.shared.draft(&known).quick());
-        let (Batch { draft, count }, jobs) = evaluation.await;
-        self.jobs = jobs;
-        self.has_long_work = draft.has_met_long_work();
+        let Batch { draft, count } = self.evaluate_quickly(&known).await;
         if draft.log.is_empty() && !self.loaded.has_offer() {
             // P36 (etcd namespaces): answers without a change are reads, so the head must have been read after they arrived.
             if is_current || count == 0 {
@@ -129,24 +144,116 @@ impl Writer {
             }
             return Ok(());
         }
-        let began = Instant::now();
-        let committed = self.loaded.commit(&known.head, &draft, Precedence::Ordinary).await?;
-        self.commit_time = began.elapsed().min(COMMIT_TIME_MAX);
-        let Some(Committed { snapshot, is_contended }) = committed else {
+        if self.rivals > 0 {
+            self.note_rival();
+        }
+        let (has_lost_before, log_bytes) = (self.losses > 0, draft.log.len());
+        let mut chain = Chain::after(known.head.clone());
+        self.add_link(&mut chain, &known.head, Batch { draft, count });
+        // The chain may go on for ever, and must not keep this state in memory.
+        drop(known);
+        let Ending::Won { is_contended } = self.commit_chain(&mut chain).await? else {
             self.rivals = self.rivals.max(1);
             self.losses += 1;
-            self.watch_rivals(&known.head, &draft);
-            return self.catch_up_after_loss(&known).await;
+            self.watch_rivals(&chain.base, log_bytes);
+            return self.catch_up_after_loss(&chain.base).await;
         };
         // A front that has lost although this one has just let its rivals commit is one more rival.
-        if is_contended && self.losses == 0 {
+        if is_contended && !has_lost_before {
             self.rivals = (self.rivals + 1).min(RIVALS_MAX);
         }
-        let version = snapshot.head.version();
-        self.finish(count, &Ok(snapshot));
-        self.let_rivals_commit(version).await;
-        self.watch_rivals(&known.head, &draft);
+        self.let_rivals_commit(chain.base.version()).await;
+        self.watch_rivals(&chain.base, log_bytes);
         Ok(())
+    }
+
+    fn note_rival(&mut self) {
+        self.alone_from = Instant::now() + ALONE_AFTER;
+    }
+
+    fn add_link(&mut self, chain: &mut Chain, before: &Head, batch: Batch) {
+        let (proposal, swap) = self.loaded.propose(before, &batch.draft, Precedence::Ordinary);
+        chain.push(Link { proposal, jobs: self.jobs.drain(..batch.count).collect() }, swap);
+        self.pace.note_start(batch.count);
+    }
+
+    /// Publishes and answers the commits in their order, until none is in flight. If one fails, the writer gets its jobs back, and
+    /// those of all later commits.
+    async fn commit_chain(&mut self, chain: &mut Chain) -> Result<Ending, Error> {
+        let mut is_contended = false;
+        while let Some((Link { proposal, jobs }, answer)) = self.extend_until_answer(chain).await {
+            let took = proposal.began.elapsed();
+            let settled = answer.map(|swap| {
+                self.pace.note_end(took);
+                self.commit_time = took.min(COMMIT_TIME_MAX);
+                self.loaded.settle(&chain.base, proposal, swap)
+            });
+            let Ok(Some(committed)) = settled else {
+                // P112 (chains of commits): after a loss, no later commit can win, so all are repeated. After an error, any of them
+                // may yet take effect, so all fail.
+                self.jobs.splice(..0, jobs.into_iter().chain(chain.abandon()));
+                return settled.map(|_| Ending::Lost);
+            };
+            if committed.is_contended {
+                is_contended = true;
+                self.note_rival();
+            }
+            chain.base = committed.snapshot.head.clone();
+            self.answer(jobs, &Ok(committed.snapshot));
+        }
+        Ok(Ending::Won { is_contended })
+    }
+
+    /// Waits for the answer to the oldest commit, and adds the jobs that arrive meanwhile to the chain.
+    async fn extend_until_answer(&mut self, chain: &mut Chain) -> Option<(Link, Result<Swap, Error>)> {
+        let wait = self.shared.retained.leases.begin_wait();
+        loop {
+            let (open_for, in_flight) = (chain.open_for(), chain.in_flight());
+            let may_extend = self.may_extend() && !open_for.is_zero();
+            let arrival = async {
+                self.pace.ready(in_flight).await;
+                self.arriving.recv().await
+            };
+            tokio::select! {
+                biased;
+                answered = chain.next_answer() => {
+                    self.shared.retained.leases.end_wait(wait);
+                    return answered;
+                }
+                Ok(Some(job)) = async { timeout(open_for, arrival).await }, if may_extend => self.jobs.push(job),
+            }
+            self.extend(chain).await;
+        }
+    }
+
+    /// If not, the chain runs out, and the writer gets to its other work.
+    fn may_extend(&self) -> bool {
+        let is_alone = self.alone_from <= Instant::now();
+        is_alone && !self.has_long_work && self.jobs.len() < BATCH_JOBS_MAX
+    }
+
+    /// Evaluates the waiting jobs on the state of the newest commit in flight, and commits them after it.
+    async fn extend(&mut self, chain: &mut Chain) {
+        let Some(newest) = chain.newest() else { return };
+        let (head, state) = (newest.head.clone(), newest.state.clone());
+        let state = self.loaded.pruned(&state).await.unwrap_or(state);
+        let unconfirmed = Arc::new(Snapshot { head, state, proof: Proof::default() });
+        self.take_arrivals();
+        let batch = self.evaluate_quickly(&unconfirmed).await;
+        // P112 (chains of commits): only a commit confirms an answer. Jobs that change nothing wait for one, or for a read of the head.
+        if batch.draft.log.is_empty() {
+            // Otherwise each arrival would have all of them evaluated again.
+            self.pace.note_start(batch.count);
+        } else {
+            self.add_link(chain, &unconfirmed.head, batch);
+        }
+    }
+
+    async fn evaluate_quickly(&mut self, known: &Arc<Snapshot>) -> Batch {
+        let (batch, jobs) = self.evaluate(known, self.shared.draft(known).quick()).await;
+        self.jobs = jobs;
+        self.has_long_work = batch.draft.has_met_long_work();
+        batch
     }
 
     /// The newest state that is known without a read. Only a commit confirms it.
@@ -158,9 +265,9 @@ impl Writer {
     }
 
     /// Watches the log while other fronts write, too.
-    fn watch_rivals(&mut self, head: &Head, draft: &Draft) {
+    fn watch_rivals(&mut self, head: &Head, log_bytes: usize) {
         while self.watching.try_join_next().is_some() {}
-        if self.rivals > 0 && self.watching.is_empty() && draft.log.len() <= ECHOED_BYTES_MAX {
+        if self.rivals > 0 && self.watching.is_empty() && log_bytes <= ECHOED_BYTES_MAX {
             let shared = self.shared.clone();
             let id = head.id;
             self.watching.spawn(async move { shared.tail.watch(&shared.log, id).await });
@@ -182,16 +289,16 @@ impl Writer {
         }
     }
 
-    async fn catch_up_after_loss(&mut self, before: &Snapshot) -> Result<(), Error> {
+    async fn catch_up_after_loss(&mut self, before: &Head) -> Result<(), Error> {
         // The winner's head is reported at about the same time as the loss.
         if self.shared.tail.is_live() {
-            let winner = timeout(self.commit_time, self.shared.version_after(before.head.version())).await;
+            let winner = timeout(self.commit_time, self.shared.version_after(before.version())).await;
             if winner.is_ok_and(|version| version != Shared::UNKNOWN) {
                 return Ok(());
             }
         }
-        // If the head is unchanged, the commit has failed because writers wait in line.
-        let has_met_line = self.loaded.catch_up().await?.is_some_and(|known| known.head == before.head);
+        // If the head is unchanged, the commit has failed because writers wait in line, or it has overtaken the one before.
+        let has_met_line = self.loaded.catch_up().await?.is_some_and(|known| known.head == *before);
         if has_met_line {
             self.loaded.follow_during(sleep(LINE_PAUSE)).await;
         }
@@ -277,8 +384,13 @@ impl Writer {
     }
 
     fn finish(&mut self, count: usize, outcome: &Published) {
+        let jobs = self.jobs.drain(..count).collect();
+        self.answer(jobs, outcome);
+    }
+
+    fn answer(&mut self, jobs: Vec<Box<dyn Job>>, outcome: &Published) {
         self.losses = 0;
-        for job in self.jobs.drain(..count) {
+        for job in jobs {
             job.finish(outcome.clone());
         }
     }

@@ -127,6 +127,9 @@ pub(crate) struct Head {
     /// P48 (owners): the ID of the namespace that this one continues, after it was removed and restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) continues: Option<u64>,
+    /// P112 (chains of commits): random, and new with each commit of a front's writer. Release 0.7 drops it, which does no harm.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) nonce: u64,
     /// The key as it was read or written.
     #[serde(skip)]
     pub(super) stored: Option<Found>,
@@ -152,6 +155,7 @@ impl Head {
             lease_left_s: NO_LEASE_S,
             is_lease_left_vague: false,
             continues: None,
+            nonce: 0,
             stored: None,
             has_new_checkpoint: false,
         }

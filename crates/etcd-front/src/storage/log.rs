@@ -13,7 +13,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use std::pin::pin;
 use store::{Items, Store};
 use types::limits::VALUE_BYTES_MAX;
-use types::{Condition, ErrorCode, OperationResult, PartitionId, Transaction, TransactionOperation};
+use types::{Condition, ErrorCode, OperationResult, PartitionId, Seq, Transaction, TransactionOperation};
 
 /// How many slots are read at once, and about how many bytes.
 const READS_MAX: u64 = 32;
@@ -29,6 +29,13 @@ pub(crate) struct Log {
     name: Name,
 }
 
+/// A swap whose new head is known, but that is not sent yet.
+pub(crate) struct PreparedSwap {
+    store: Store,
+    transaction: Transaction,
+    head: Head,
+}
+
 #[derive(Debug)]
 pub(crate) enum Swap {
     Done {
@@ -36,7 +43,8 @@ pub(crate) enum Swap {
         /// Another writer has lost since the last swap.
         is_contended: bool,
     },
-    /// The head had changed, or other writers were waiting for their turn.
+    /// The head had changed, or other writers were waiting for their turn. P71 (settled retries): no attempt of this swap can
+    /// take effect later.
     Lost,
     /// The store no longer has the checkpoint that the head was to name.
     CheckpointLost,
@@ -66,6 +74,34 @@ fn put(key: String, value: Bytes) -> TransactionOperation {
 /// The progress of an unfinished checkpoint that has this many chunks.
 fn progress(chunks: u64) -> Bytes {
     chunks.to_string().into()
+}
+
+impl PreparedSwap {
+    /// The head that it stores. Another swap may follow it, although its version is not known yet.
+    pub(crate) fn head(&self) -> &Head {
+        &self.head
+    }
+
+    pub(crate) async fn send(self) -> Result<Swap, Error> {
+        let PreparedSwap { store, transaction, mut head } = self;
+        let outcome = store.transact(transaction).await?;
+        if !outcome.succeeded {
+            // The second result is the progress of the new checkpoint, if the head was to name one.
+            let complete = progress(head.checkpoint.end.slot);
+            return Ok(match outcome.results.get(1) {
+                None => Swap::Lost,
+                Some(OperationResult::Found(found)) if found.value == complete => Swap::Lost,
+                Some(_) => Swap::CheckpointLost,
+            });
+        }
+        match &outcome.results[..] {
+            [OperationResult::Put { version: Some(version), .. }, OperationResult::Deleted { existed }, ..] => {
+                head.stored = head.stored.map(|stored| Found { version: *version, ..stored });
+                Ok(Swap::Done { head: Box::new(head), is_contended: *existed })
+            }
+            _ => Err(client::Error::Unknown { message: "a node did not tell the version of a key".to_owned() }.into()),
+        }
+    }
 }
 
 impl Log {
@@ -198,16 +234,24 @@ impl Log {
 
     /// Appends changes, and stores `head`, unless the head has changed since that was read.
     pub(crate) async fn swap(&self, head: Head, changes: Bytes, precedence: Precedence) -> Result<Swap, Error> {
+        self.prepare_swap(head, changes, precedence).send().await
+    }
+
+    pub(crate) fn prepare_swap(&self, head: Head, changes: Bytes, precedence: Precedence) -> PreparedSwap {
         let no_line = (precedence == Precedence::Ordinary).then(|| (self.key(TURNS).into(), Condition::Absent));
-        self.swap_if(no_line, head, changes).await
+        self.prepare_swap_if(no_line, head, changes)
     }
 
     pub(super) async fn swap_if(
         &self,
         other: Option<(Bytes, Condition)>,
-        mut head: Head,
+        head: Head,
         changes: Bytes,
     ) -> Result<Swap, Error> {
+        self.prepare_swap_if(other, head, changes).send().await
+    }
+
+    fn prepare_swap_if(&self, other: Option<(Bytes, Condition)>, mut head: Head, changes: Bytes) -> PreparedSwap {
         let mut swap = self.if_head(head.stored.as_ref());
         swap.conditions.extend(other);
         let mut slots = Vec::new();
@@ -228,23 +272,8 @@ impl Log {
             swap.then.push(put(key.clone(), NAMED));
             swap.otherwise.push(TransactionOperation::Get { key: key.into() });
         }
-        let outcome = self.store.transact(swap).await?;
-        if !outcome.succeeded {
-            // The second result is the progress of the new checkpoint, if the head was to name one.
-            let complete = progress(head.checkpoint.end.slot);
-            return Ok(match outcome.results.get(1) {
-                None => Swap::Lost,
-                Some(OperationResult::Found(found)) if found.value == complete => Swap::Lost,
-                Some(_) => Swap::CheckpointLost,
-            });
-        }
-        match &outcome.results[..] {
-            [OperationResult::Put { version: Some(version), .. }, OperationResult::Deleted { existed }, ..] => {
-                head.stored = Some(Found { value, version: *version });
-                Ok(Swap::Done { head: Box::new(head), is_contended: *existed })
-            }
-            _ => Err(client::Error::Unknown { message: "a node did not tell the version of a key".to_owned() }.into()),
-        }
+        head.stored = Some(Found { value, version: Seq(0) });
+        PreparedSwap { store: self.store.clone(), transaction: swap, head }
     }
 
     /// The state at the head, from its checkpoint and the log. `date` returns the latest time at which a position can

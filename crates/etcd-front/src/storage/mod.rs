@@ -25,6 +25,6 @@ pub use contents::{Contents, Recipient};
 pub use error::Error;
 pub(crate) use head::{Checkpoint, Head, Position};
 pub use head::{Credential, Settings};
-pub(crate) use log::{Gap, Log, Precedence, Swap};
+pub(crate) use log::{Gap, Log, Precedence, PreparedSwap, Swap};
 pub use name::{Name, Part};
 pub use namespaces::{Namespaces, Summary};

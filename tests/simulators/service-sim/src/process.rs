@@ -11,10 +11,12 @@ use tokio::task::JoinHandle;
 pub(crate) struct Route {
     /// To the primary, or back.
     pub(crate) one_way: Duration,
-    /// Each way takes up to this much longer.
+    /// Each way takes up to this much longer, so calls can overtake each other.
     pub(crate) jitter: Duration,
     /// The primary's wait for a majority. Only writes need it.
     pub(crate) commit: Duration,
+    /// The primary's wait for a majority after it has read a key. Later writes can be answered meanwhile.
+    pub(crate) confirmation: Duration,
     /// As a node does that has too many watches.
     pub(crate) refuses_prefix_watches: bool,
 }

@@ -69,6 +69,7 @@ pub enum Moment {
     FailedCallWithdrew,
     ForbiddenCallWithdrew,
     RenewedBesideForbiddenLease,
+    CommitsOverlapped,
 }
 
 impl Moment {
@@ -134,6 +135,7 @@ impl Moment {
             FailedCallWithdrew,
             ForbiddenCallWithdrew,
             RenewedBesideForbiddenLease,
+            CommitsOverlapped,
         ]
     };
 }

@@ -46,6 +46,14 @@ struct Waiter {
     room: Option<Permit>,
 }
 
+/// The state in which a call looks at its queue.
+#[derive(Clone, Copy)]
+enum Look {
+    /// P57 (etcd's locks): the call's own commit has just shown that the front's state is current.
+    AfterJoin,
+    AfterHeadRead,
+}
+
 /// A watch that the front keeps for a call, with that call's rights.
 struct Events {
     stream: WatchStream,
@@ -188,17 +196,19 @@ impl Waiter {
     /// Returns its place, a revision at which that was first, and the namespace's ID.
     async fn wait_for_turn(&mut self, joined: Joined, namespace_id: u64) -> Result<(Place, i64, u64), Refusal> {
         let mut turn = joined.has_turn.then_some((joined.revision, namespace_id));
+        let mut look = Look::AfterJoin;
         loop {
             if let Some((revision, namespace_id)) = turn {
                 self.room = None;
                 return Ok((joined.place, revision, namespace_id));
             }
-            match self.advance(&joined.place).await {
+            match self.advance(&joined.place, look).await {
                 Ok(advanced) => turn = advanced,
                 // An error would cost the caller its place.
                 Err(refusal) if refusal.is_transient() => sleep(RETRY_PAUSE).await,
                 Err(refusal) => return Err(refusal),
             }
+            look = Look::AfterHeadRead;
         }
     }
 
@@ -215,8 +225,8 @@ impl Waiter {
     }
 
     /// If it is the call's turn: the revision, and the namespace's ID. Otherwise it waits until that may have changed.
-    async fn advance(&self, place: &Place) -> Result<Option<(i64, u64)>, Refusal> {
-        let (next, revision, namespace_id) = self.next(place).await?;
+    async fn advance(&self, place: &Place, look: Look) -> Result<Option<(i64, u64)>, Refusal> {
+        let (next, revision, namespace_id) = self.next(place, look).await?;
         if !matches!(next, Next::WaitBehind(_)) && self.outwait_near_deadline().await {
             return Ok(None);
         }
@@ -232,11 +242,13 @@ impl Waiter {
         Ok(None)
     }
 
-    async fn next(&self, place: &Place) -> Result<(Next, i64, u64), Refusal> {
+    async fn next(&self, place: &Place, look: Look) -> Result<(Next, i64, u64), Refusal> {
         let (ticket, place) = (self.ticket.clone(), place.clone());
-        let read =
-            self.service.evaluate_read(&self.call, true, move |draft, rights| ticket.next(draft, rights, &place));
-        let (next, at, _permit) = read.await?;
+        let next = move |draft: &mut Draft, rights: &Rights| ticket.next(draft, rights, &place);
+        let (next, at, _permit) = match look {
+            Look::AfterJoin => self.service.evaluate_published(&self.call, true, next).await?,
+            Look::AfterHeadRead => self.service.evaluate_read(&self.call, true, next).await?,
+        };
         Ok((next, at.state.revision, at.head.id))
     }
 

@@ -433,10 +433,23 @@ impl Service {
         request: impl FnOnce(&mut Draft, &Rights) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<(T, Arc<Snapshot>, Arc<Option<Permit>>), Refusal> {
         self.counters.reads.add(1);
+        let _share = self.throttle.share(false).await;
+        // The permits for scans are few, so a call takes none while it waits for the store. Nor does it keep an old state in memory
+        // while it waits for a permit.
+        self.namespace.current().await?;
+        self.evaluate_published(call, scans, request).await
+    }
+
+    /// As [`Service::evaluate_read`], for a call that has just read the head or committed.
+    pub(super) async fn evaluate_published<T: Send + 'static>(
+        &self,
+        call: &Call,
+        scans: bool,
+        request: impl FnOnce(&mut Draft, &Rights) -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<(T, Arc<Snapshot>, Arc<Option<Permit>>), Refusal> {
         let gate = self.gate.clone();
         let sender = call.sender.clone();
         let needs = call.method.needs();
-        let share = self.throttle.share(false).await;
         let permit = Arc::new(self.limits.scan(scans, false).await?);
         // The work goes on if the client leaves, so it keeps the permit, too.
         let kept = permit.clone();
@@ -445,8 +458,7 @@ impl Service {
             drop(kept);
             answer
         };
-        let (answer, snapshot) = self.namespace.read(scans, evaluate).await?;
-        drop(share);
+        let (answer, snapshot) = self.namespace.read_published(scans, evaluate).await?;
         Ok((answer, snapshot, permit))
     }
 

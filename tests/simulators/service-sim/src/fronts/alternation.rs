@@ -16,13 +16,19 @@ use tokio::time::{Instant, sleep, timeout};
 const ROUND_TRIPS: u32 = 200;
 
 /// A front in another zone than the namespace's primary. A commit takes two round trips from there.
-fn far(round_trip_ms: u64) -> Route {
+pub(super) fn far(round_trip_ms: u64) -> Route {
     let round_trip = Duration::from_millis(round_trip_ms);
-    Route { one_way: round_trip / 2, jitter: round_trip / 10, commit: round_trip, refuses_prefix_watches: false }
+    Route {
+        one_way: round_trip / 2,
+        jitter: round_trip / 10,
+        commit: round_trip,
+        confirmation: Duration::ZERO,
+        refuses_prefix_watches: false,
+    }
 }
 
 /// Three fronts. Those without a route of their own get the first one.
-async fn stage(routes: &[Route]) -> Stage {
+pub(super) async fn stage(routes: &[Route]) -> Stage {
     let mut stages = (0..).map(|seed| Stage::new(World::new(Random::new(seed))));
     let stage = stages.find(|stage| stage.duties.memory_bytes.is_none() && stage.fronts() == 3).unwrap();
     (0..stage.fronts()).for_each(|front| stage.set_route(front, *routes.get(front).unwrap_or(&routes[0])));
@@ -60,11 +66,11 @@ async fn assert_put_takes_at_most(round_trips: f64, routes: &[Route], fronts: &[
     assert!(taken <= round_trips, "a put takes {taken:.1} round trips: {puts:?} puts at {fronts:?} with {routes:?}");
 }
 
-/// A put waits for the commit that is under way, and then for its own. That is four round trips, with one front or with two.
+/// With two fronts, a put waits for the other front's commit, and then for its own. That is four round trips.
 #[tokio::test(start_paused = true)]
-async fn two_fronts_put_about_as_much_as_one() {
+async fn two_fronts_alternate_without_reading() {
     for route in [2, 20, 80].map(far) {
-        assert_put_takes_at_most(4.3, &[route], &[0, 0]).await;
+        assert_put_takes_at_most(3.2, &[route], &[0, 0]).await;
         assert_put_takes_at_most(4.7, &[route], &[0, 1]).await;
     }
 }

@@ -7,6 +7,7 @@
 
 #[cfg(test)]
 mod alternation;
+mod chains;
 mod client;
 mod club;
 mod faults;
@@ -18,6 +19,8 @@ mod locks;
 #[cfg(test)]
 mod lost_checkpoints;
 mod operator;
+#[cfg(test)]
+mod overlaps;
 mod races;
 mod registers;
 #[cfg(test)]
@@ -53,6 +56,9 @@ pub(crate) async fn run(random: Random) -> World {
     }
     if world.chance(500) {
         Box::pin(races::run(&Stage::new(world.clone()))).await;
+    }
+    if world.chance(500) {
+        Box::pin(chains::run(&Stage::new(world.clone()))).await;
     }
     world
 }

@@ -24,6 +24,7 @@ pub(super) async fn run(stage: &Stage) {
             one_way: milliseconds(1, 30),
             jitter: milliseconds(0, 20),
             commit,
+            confirmation: Duration::ZERO,
             refuses_prefix_watches: stage.world.chance(100),
         };
         stage.set_route(front, route);

@@ -23,7 +23,7 @@ const COMPLETE: &str = "P36: a watcher misses nothing";
 const NOTICE_MAX: Duration = Duration::from_secs(12);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Call {
+pub(super) enum Call {
     Put,
     Range,
     RangeAsWrite,
@@ -87,7 +87,7 @@ impl<'a> Register<'a> {
         }
     }
 
-    async fn operate(&self, client: &Client<'_>, call: Call) -> Option<()> {
+    pub(super) async fn operate(&self, client: &Client<'_>, call: Call) -> Option<()> {
         let (stage, era, began) = (self.stage, self.tenant.era(), self.stage.serial());
         let (revision, kind) = if call == Call::Put {
             let (key, value) = (format!("{PREFIX}{}", stage.world.between(1, 2)), Bytes::from(began.to_string()));

@@ -52,6 +52,10 @@ fn not_done() -> Error {
     Error::NotDone { code: ErrorCode::Unavailable, message: "the cluster doesn't answer".to_owned() }
 }
 
+fn unknown() -> Error {
+    Error::Unknown { message: "the answer was lost".to_owned() }
+}
+
 fn written(version: u64, replaced: bool) -> Written {
     Written { version: Seq(version), replaced, durable_on: 1, term: Term(1), node: NodeId(1) }
 }
@@ -116,7 +120,6 @@ impl Connection {
     }
 
     async fn write<T>(&self, effect: impl FnOnce(&mut Cluster) -> T) -> Result<T, Error> {
-        let unknown = || Error::Unknown { message: "the answer was lost".to_owned() };
         if let Some(route) = self.route() {
             sleep(route.commit).await;
         }
@@ -234,7 +237,11 @@ impl Nodes for Connection {
     }
 
     async fn get(&self, key: Bytes) -> Result<Option<Found>, Error> {
-        self.read(|cluster| cluster.get(&key).map(found)).await
+        let answer = self.read(|cluster| cluster.get(&key).map(found)).await;
+        if let Some(route) = self.route().filter(|route| !route.confirmation.is_zero()) {
+            sleep(route.confirmation).await;
+        }
+        answer
     }
 
     async fn put(&self, key: Bytes, value: Bytes, condition: Condition) -> Result<PutOutcome, Error> {
@@ -269,7 +276,16 @@ impl Nodes for Connection {
     }
 
     async fn transact(&self, transaction: Transaction) -> Result<Transacted, Error> {
-        self.store(|cluster| cluster.transact(transaction)).await
+        let this = self.clone();
+        let call = async move { this.store(|cluster| cluster.transact(transaction)).await };
+        let Some(route) = self.route() else { return call.await };
+        // A request travels on when its caller has stopped waiting, or has been told that the outcome is unknown.
+        let call = tokio::spawn(call);
+        if self.fails_by_chance() {
+            sleep(self.world.time_up_to(route.commit)).await;
+            return Err(unknown());
+        }
+        call.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 
     fn scan(&self, options: ScanOptions) -> Items<ScanItem> {
