@@ -11,8 +11,10 @@ use types::{AttemptId, GrantQuestion};
 
 /// While so many questions are on their way, checks gather for the next one.
 const OPEN_MAX: usize = 2;
-/// The same while answers take longer than [`SLOW_AFTER_MS`]. Waiting for one would then cost more than another question.
+/// The same while answers are slow. Waiting for one would then cost more than another question.
 const OPEN_WHEN_SLOW_MAX: usize = 32;
+/// Answers are slow if for this long each has taken more than [`SLOW_AFTER_MS`]. A busy leader nearby still gives some quick ones.
+const SLOW_FOR_MS: u64 = 5_000;
 const SLOW_AFTER_MS: u64 = 2;
 /// An answer is late after the first of these times, plus three times as long as the last answer took, and after the second at most.
 const PATIENCE_MIN_MS: u64 = 250;
@@ -27,6 +29,9 @@ pub struct GrantQuestions {
     open: BTreeMap<u64, Open>,
     last_number: u64,
     last_answer_ms: u64,
+    /// When the last quick answer came.
+    quick_at_ms: Option<u64>,
+    is_slow: bool,
 }
 
 #[derive(Debug)]
@@ -84,6 +89,10 @@ impl GrantQuestions {
     pub fn on_answer(&mut self, number: u64, now_ms: u64) -> Vec<AttemptId> {
         let Some(open) = self.open.remove(&number) else { return Vec::new() };
         self.last_answer_ms = now_ms - open.sent_ms;
+        if self.last_answer_ms <= SLOW_AFTER_MS {
+            self.quick_at_ms = Some(now_ms);
+        }
+        self.is_slow = self.quick_at_ms.is_none_or(|at_ms| at_ms + SLOW_FOR_MS <= now_ms);
         open.checks
     }
 
@@ -92,9 +101,9 @@ impl GrantQuestions {
         self.open.remove(&number).map(|open| open.checks).unwrap_or_default()
     }
 
-    /// Whether the last answer took so long that the leader or its majority may be in another zone.
+    /// Whether answers take so long that the leader or its majority may be in another zone.
     pub fn is_slow(&self) -> bool {
-        self.last_answer_ms > SLOW_AFTER_MS
+        self.is_slow
     }
 
     fn patience_ms(&self) -> u64 {
@@ -134,6 +143,19 @@ mod tests {
         assert_eq!(ask(&mut questions, 1), Some((3, vec![3, 4])));
         assert_eq!(questions.set_session(true), [check(2), check(3), check(4)]);
         assert_eq!(questions.on_answer(3, 2), [], "its checks have failed");
+    }
+
+    /// Guards against losing the shared questions whenever a near leader is busy.
+    #[test]
+    fn one_slow_answer_does_not_make_a_leader_distant() {
+        let mut questions = GrantQuestions::default();
+        let is_slow = [(0, 1), (10, 30), (6_000, 6_020), (6_100, 6_101)].map(|(sent_ms, answered_ms)| {
+            add(&mut questions, sent_ms);
+            let (number, _) = ask(&mut questions, sent_ms).unwrap();
+            questions.on_answer(number, answered_ms);
+            questions.is_slow()
+        });
+        assert_eq!(is_slow, [false, false, true, false]);
     }
 
     #[test]

@@ -2,7 +2,6 @@
 //! leases that have ended.
 
 use crate::raft::{Group, Vouchers};
-use crate::rounds::SLOW_AFTER;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -14,7 +13,7 @@ use wire::v1;
 
 /// The most leftovers in one message.
 const LEFTOVERS_MAX: usize = 4096;
-/// How long after its last fenced write a distant node still hears of each new fencing token.
+/// How long after its last voucher a node still hears of each new fencing token.
 const TOKEN_NEWS_FOR: Duration = Duration::from_secs(60);
 
 /// `None` if no majority confirms that this member leads.
@@ -50,28 +49,22 @@ pub(super) async fn note_keys_gone(group: &Group, mut places: BTreeSet<(LeaseId,
 /// each holder's first write a round trip.
 pub(super) struct TokenNews {
     changes: watch::Receiver<()>,
-    is_distant: bool,
-    last_fence_at: Option<Instant>,
+    last_voucher_at: Option<Instant>,
 }
 
 impl TokenNews {
     pub(super) fn new(group: &Group) -> TokenNews {
-        TokenNews { changes: group.lock_table().watch_tokens(), is_distant: false, last_fence_at: None }
+        TokenNews { changes: group.lock_table().watch_tokens(), last_voucher_at: None }
     }
 
-    pub(super) fn on_heartbeat(&mut self, heartbeat: &v1::Heartbeat) {
-        self.is_distant = Duration::from_micros(heartbeat.round_trip_us.into()) > SLOW_AFTER;
-    }
-
-    pub(super) fn on_question(&mut self, question: &GrantQuestion) {
-        if !question.tokens.is_empty() {
-            self.last_fence_at = Some(Instant::now());
-        }
+    /// A node sends vouchers only while it has questions, and their answers are slow.
+    pub(super) fn on_voucher(&mut self) {
+        self.last_voucher_at = Some(Instant::now());
     }
 
     /// Never resolves unless the node needs the news now.
     pub(super) async fn next(&mut self, group: &Group) -> v1::FencingTokens {
-        let is_wanted = self.is_distant && self.last_fence_at.is_some_and(|at| at.elapsed() < TOKEN_NEWS_FOR);
+        let is_wanted = self.last_voucher_at.is_some_and(|at| at.elapsed() < TOKEN_NEWS_FOR);
         if !is_wanted || self.changes.changed().await.is_err() {
             return std::future::pending().await;
         }

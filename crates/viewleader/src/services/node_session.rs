@@ -470,7 +470,6 @@ impl Session {
             FromNode::Heartbeat(mut heartbeat) => {
                 self.generations.note(self.node, heartbeat.trust_generation, heartbeat.certificate_expires_s);
                 self.marks.note(self.node, LogMark { start: self.incarnation, position: heartbeat.synced });
-                self.token_news.on_heartbeat(&heartbeat);
                 let leases = std::mem::take(&mut heartbeat.leases).into_iter().map(LeaseId);
                 if let Some(ended) = self.key_leases.check(&self.group, leases).await {
                     self.send(ToNode::LeasesEnded(ended)).await?;
@@ -564,7 +563,6 @@ impl Session {
                 if self.state.borrow().level() < ProtocolLevel::V0_8 {
                     return Err(End::refused(ErrorCode::Invalid, "a question about grants needs protocol level 0.8"));
                 }
-                self.token_news.on_question(&question);
                 let vouchers = self.vouchers.clone();
                 return Ok(Some(Box::pin(async move {
                     let answer = grant_questions::answer(&group, &vouchers, number, &question).await;
@@ -572,6 +570,7 @@ impl Session {
                 })));
             }
             FromNode::LeaderVoucher(v1::LeaderVoucher { question, body }) => {
+                self.token_news.on_voucher();
                 self.group.note_voucher(&self.vouchers, question, &required(body, "the voucher")?);
             }
             FromNode::LeaseKeysGone(keys) => {

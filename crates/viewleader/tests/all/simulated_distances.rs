@@ -127,7 +127,7 @@ async fn round_trips(call: impl Future<Output = ()>) -> f64 {
     began.elapsed().div_duration_f64(ROUND_TRIP)
 }
 
-/// The round trips of 16 calls, each of which begins while others are under way.
+/// Makes 16 calls, each of which begins while others are under way.
 async fn assert_each_takes_one_round_trip(call: impl AsyncFn(u32)) {
     let calls = (1..=16).map(async |number| {
         sleep(ROUND_TRIP / 7 * number).await;
@@ -194,7 +194,6 @@ fn a_voucher_counts_only_for_its_leader_and_for_earlier_questions() {
 #[test]
 fn a_distant_node_with_fenced_writes_hears_of_new_tokens() {
     simulate(ProtocolLevel::V0_8, async |mut zones| {
-        zones.sessions[0].send(FromNode::Heartbeat(v1::Heartbeat { round_trip_us: 20_000, ..Default::default() }));
         zones.question(1, zones.voucher(1).await).await;
         let token = zones.grant(with_lock(1)).await.token;
         let is_news =
