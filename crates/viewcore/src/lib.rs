@@ -25,7 +25,7 @@
 //!
 //! [`plan`] decides what should change: the first partition map, failovers, moves of replicas. Only the leader plans.
 //! It proposes the result as a command, and applying that command only checks that the plan still fits the view.
-//! [`protocol_level`] decides when all servers may use what a newer version has added.
+//! [`protocol_level`] decides when all servers may use what a newer version has added. [`dialling`] decides when a leader gives way.
 //!
 //! [`partition_health`], [`rebalance_progress`], [`history`], [`traffic`] and [`tasks`] describe the state for operators, and
 //! [`verdict`](mod@verdict) puts it into one sentence.
@@ -44,6 +44,7 @@ pub mod command;
 mod concessions;
 mod consistency;
 pub mod coordination;
+pub mod dialling;
 pub mod distances;
 pub mod failure_detector;
 pub mod heartbeats;

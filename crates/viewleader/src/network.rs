@@ -27,6 +27,14 @@ pub trait Network: Send + Sync + 'static {
     /// One line that names the invalid address.
     fn channel(&self, address: &str) -> Result<Channel, String>;
 
+    /// Like [`Network::channel`], for a single call that shows whether a new connection works.
+    ///
+    /// # Errors
+    /// Like [`Network::channel`].
+    fn trial_channel(&self, address: &str) -> Result<Channel, String> {
+        self.channel(address)
+    }
+
     /// Like [`Network::channel`], to a storage node.
     ///
     /// # Errors

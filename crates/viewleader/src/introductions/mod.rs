@@ -1,12 +1,15 @@
 //! Once a second, each viewleader asks all members for an *introduction*: their role, progress, troubles, clock and roster of tasks.
 //!
-//! The status, the web console and the readiness check use the answers. Raft does not depend on them.
+//! The status, the web console and the readiness check use the answers. Raft does not depend on them, but a leader may give way
+//! because of them.
 //!
 //! - [`own`]: what this member answers.
 //! - [`polling`]: asks the others.
+//! - [`dialling`]: whether new connections reach the others, and this member.
 //! - [`known_member`]: what is known about one member.
 //! - [`readiness`]: whether this member has caught up with the leader.
 
+mod dialling;
 mod known_member;
 mod own;
 mod polling;
@@ -20,6 +23,7 @@ use crate::member_channels::MemberChannels;
 use crate::raft::Group;
 use crate::task_keeper::TaskKeeper;
 use daemon::Environment;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -39,6 +43,8 @@ pub(crate) struct Introductions {
     environment: Environment,
     tasks: TaskKeeper,
     known: Arc<watch::Sender<BTreeMap<MemberId, KnownMember>>>,
+    /// P110 (dialling): the members to which the last new connection has failed.
+    undialled: Arc<Mutex<Vec<MemberId>>>,
 }
 
 impl Introductions {
@@ -64,6 +70,7 @@ impl Introductions {
             environment,
             tasks,
             known,
+            undialled: Arc::default(),
         }
     }
 

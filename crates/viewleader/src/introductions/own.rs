@@ -33,6 +33,7 @@ impl Introductions {
             roster: bytes::Bytes::new(),
             zone: self.zone.clone(),
             knows_groups: true,
+            undialled: self.undialled.lock().clone(),
         }
     }
 }

@@ -5,8 +5,9 @@ use crate::identity::MemberId;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Request;
+use viewcore::dialling::Dialling;
 use wire::v1::console_client::ConsoleClient;
 use wire::{foreign_servers, v1};
 
@@ -16,6 +17,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 impl Introductions {
     /// Asks all members once a second, and never returns.
     pub(crate) async fn collect(self) {
+        tokio::join!(self.keep_asking(), self.keep_dialling());
+    }
+
+    async fn keep_asking(&self) {
+        let (mut dialling, began) = (Dialling::default(), Instant::now());
         let mut ticks = tokio::time::interval(ASK_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         // The log index that this member had applied in each of the last two rounds, the earlier one first.
@@ -38,6 +44,7 @@ impl Introductions {
                     member.recall(noted.remove(&id));
                 }
             });
+            self.review_dialling(&mut dialling, began.elapsed().as_millis() as u64);
             if self.leader.borrow().is_some() {
                 let notes = self.members().into_iter().filter_map(|(id, member)| Some((id, member.notes()?)));
                 self.tasks.note_viewleaders(notes.collect());

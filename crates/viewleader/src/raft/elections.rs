@@ -18,9 +18,12 @@ use std::time::Duration;
 use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use viewcore::dialling::Standing;
 
 /// Each earlier election that a member has started within this time doubles its wait, up to four times the normal wait.
 const RECENT: Duration = Duration::from_secs(30);
+/// P110 (dialling): a member that can't be dialled waits this much longer, so that any other member wins first.
+const UNDIALABLE_WAIT: Duration = Duration::from_secs(2);
 /// The pause after refused pre-votes. They have no side effects, so they may be repeated soon.
 const RETRY_PAUSE_MS: Range<u64> = 50..150;
 const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -37,9 +40,11 @@ pub(super) async fn run_elections(group: Group) {
         let quorums = quorums(&group);
         let own = group.identity.member();
         let leads = group.raft.metrics().borrow_watched().state == ServerState::Leader;
+        let extra = if group.standing() == Standing::Dialable { Duration::ZERO } else { UNDIALABLE_WAIT };
         let pause = if leads || group.check_works().is_err() || !quorums.iter().any(|voters| voters.contains(&own)) {
             IDLE_PAUSE
-        } else if let Some(left) = required_silence.checked_sub(state.silence).filter(|left| !left.is_zero()) {
+        } else if let Some(left) = (required_silence + extra).checked_sub(state.silence).filter(|left| !left.is_zero())
+        {
             left
         } else if let Some(_voting) = win_pre_vote(&group, &quorums, state.last_log).await {
             tracing::info!("there is no leader, and a majority would vote for this member: starting an election");

@@ -31,6 +31,7 @@ use tokio::task::JoinSet;
 use types::access::Users;
 use types::limits::MESSAGE_BYTES_MAX;
 use types::{ClusterId, ProtocolLevel};
+use viewcore::dialling::Standing;
 use viewcore::{ClusterState, Command, Outcome};
 use wire::MemberRole;
 
@@ -102,6 +103,7 @@ pub(crate) struct Group {
     pub(super) leadership: watch::Receiver<Leadership>,
     health: Health,
     newer_leader: NewerLeader,
+    standing: watch::Sender<Standing>,
     barriers: Barriers,
     log_failure: watch::Receiver<Option<String>>,
 }
@@ -127,7 +129,8 @@ impl Group {
             .await
             .map_err(|error| Error::Raft(error.to_string()))?;
         let newer_leader = NewerLeader::default();
-        let leadership = leadership::follow(&raft, identity.clone(), health.clone(), newer_leader.clone());
+        let (standing, stands) = watch::channel(Standing::default());
+        let leadership = leadership::follow(&raft, identity.clone(), health.clone(), newer_leader.clone(), stands);
         let barriers = confirmations::start(raft.clone(), peer_clients.clone(), leadership.clone());
         // A member that joined later has a new ID from the group, so no other directory can be known for it.
         let may_vote = Arc::new(AtomicBool::new(identity.founders().is_empty()));
@@ -148,6 +151,7 @@ impl Group {
             leadership,
             health,
             newer_leader,
+            standing,
             barriers,
             log_failure,
         })
@@ -188,6 +192,22 @@ impl Group {
     /// P37 (sick servers): fails if this member is disabled. It then takes no part in the group.
     pub(super) fn check_works(&self) -> Result<(), NotDone> {
         if self.health.disabling().is_some() { Err(NotDone::NotLeader) } else { Ok(()) }
+    }
+
+    pub(crate) fn member(&self) -> MemberId {
+        self.identity.member()
+    }
+
+    /// P110 (dialling): whether this member should leave the lead to others.
+    pub(super) fn standing(&self) -> Standing {
+        *self.standing.borrow()
+    }
+
+    pub(crate) fn set_standing(&self, standing: Standing) {
+        let has_changed = self.standing.send_if_modified(|before| std::mem::replace(before, standing) != standing);
+        if has_changed && standing == Standing::GivingWay {
+            tracing::warn!("no other viewleader can open a new connection to this one: giving way to another leader");
+        }
     }
 
     /// The cluster's ID; [`ClusterId::NONE`] until it is known.

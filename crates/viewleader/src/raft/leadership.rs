@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use viewcore::dialling::Standing;
 
 /// After this time without answers from a majority, a leader counts as deposed, and storage nodes should look for
 /// another one.
@@ -38,6 +39,7 @@ pub(super) fn follow(
     identity: Identity,
     health: Health,
     newer: NewerLeader,
+    mut standing: watch::Receiver<Standing>,
 ) -> watch::Receiver<Leadership> {
     let (publish, leadership) = watch::channel(Leadership::default());
     let (mut metrics, mut heard) = (raft.metrics(), newer.subscribe());
@@ -55,7 +57,9 @@ pub(super) fn follow(
                 let silence = answered.or(unanswered.map(|(_, since)| since.elapsed()));
                 let has_quorum = silence.is_some_and(|silence| silence < QUORUM_SILENCE_MAX);
                 let newer = heard.borrow_and_update().filter(|(term, _)| *term > metrics.current_term);
-                let works = health.disabling().is_none();
+                // P110 (dialling).
+                let gives_way = *standing.borrow_and_update() == Standing::GivingWay && is_leader;
+                let works = health.disabling().is_none() && !gives_way;
                 let known = addresses(&metrics.membership_config, &identity);
                 let address =
                     |leader: MemberId| known.get(&leader).cloned().or_else(|| identity.members().remove(&leader));
@@ -75,6 +79,7 @@ pub(super) fn follow(
                     Err(_) => return,
                 },
                 _ = heard.changed() => {}
+                Ok(()) = standing.changed() => {}
                 () = health_changed => {}
             }
         }

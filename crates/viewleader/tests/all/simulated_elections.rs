@@ -1,8 +1,8 @@
-//! When there must be no election. That needs simulated time: on a busy machine, a real leader can be silent for so long that
+//! When there must be an election, and when none. That needs simulated time: on a busy machine, a real leader can be silent for so long that
 //! the others are right to replace it.
 
 use crate::support::simulated_group::{self, Deafness, MEMBERS, members};
-use crate::support::turmoil_network::Random;
+use crate::support::turmoil_network::{Random, SHUT_HOST};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -81,10 +81,46 @@ fn members_that_start_together_elect_once() {
     assert!(terms.windows(2).all(|pair| pair[1] == pair[0] + 1), "{terms:?}");
 }
 
+/// P110 (dialling). Guards against a leader that stays although no new client reaches it, against its return at the next election, and
+/// against a group that has lost that member's vote.
+#[test]
+fn a_leader_that_cannot_be_dialled_gives_way() {
+    let directory = simulated_group::directory();
+    let mut sim = simulated_group::start(0, &Random::new(0), directory.path(), &Deafness::default());
+    sim.client("judge", async move {
+        let (shut, _) = timeout(PATIENCE, agreed_leader()).await?;
+        let others = [(shut + 1) % 3, (shut + 2) % 3];
+        // A status opens the connections from its member to the others.
+        for mut member in members() {
+            member.status(v1::StatusRequest {}).await?;
+        }
+        SHUT_HOST.set(Some(MEMBERS[shut]));
+        sleep(Duration::from_secs(15)).await;
+        let (second, _) = timeout(PATIENCE, agreed_leader_at(others[0])).await?;
+        assert_ne!(second, shut);
+
+        let third = others[usize::from(others[0] == second)];
+        turmoil::partition(MEMBERS[second], MEMBERS[shut]);
+        turmoil::partition(MEMBERS[second], MEMBERS[third]);
+        sleep(FAULT_LASTS).await;
+        turmoil::repair(MEMBERS[second], MEMBERS[third]);
+        let status = members().swap_remove(third).status(v1::StatusRequest {}).await?.into_inner();
+        let leaders = status.members.iter().filter(|member| member.role == "leader");
+        let newest = leaders.max_by_key(|member| member.raft_term).map(|member| member.address.clone());
+        assert_eq!(newest, Some(simulated_group::address(MEMBERS[third])));
+        Ok(())
+    });
+    sim.run().unwrap();
+}
+
 /// Waits until two members follow the third in its term. Returns that leader and the term.
 pub async fn agreed_leader() -> (usize, u64) {
+    agreed_leader_at(0).await
+}
+
+async fn agreed_leader_at(asked: usize) -> (usize, u64) {
     loop {
-        let status = members().swap_remove(0).status(v1::StatusRequest {}).await;
+        let status = members().swap_remove(asked).status(v1::StatusRequest {}).await;
         let members = status.map(|status| status.into_inner().members).unwrap_or_default();
         if let Some(leader) = members.iter().find(|member| member.role == "leader") {
             let follows = |member: &&v1::Member| member.role == "follower" && member.raft_term == leader.raft_term;

@@ -38,6 +38,8 @@ pub enum Source {
     OpenFiles,
     Time,
     Detours,
+    /// No other viewleader can open a new connection to this one.
+    Dialling,
     Memory,
 }
 

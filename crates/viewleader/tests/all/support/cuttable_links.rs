@@ -57,7 +57,7 @@ impl Links {
         }
     }
 
-    /// How many channels all members have created. Each has a connection of its own.
+    /// How many lasting channels all members have created. Each has a connection of its own.
     pub fn channels(&self) -> u64 {
         self.channels.load(Ordering::Relaxed)
     }
@@ -77,6 +77,10 @@ pub struct LinkedNetwork {
 impl Network for LinkedNetwork {
     fn channel(&self, address: &str) -> Result<Channel, String> {
         self.channels.fetch_add(1, Ordering::Relaxed);
+        self.trial_channel(address)
+    }
+
+    fn trial_channel(&self, address: &str) -> Result<Channel, String> {
         HostNetwork::default().channel(self.proxies.get(address).map_or(address, String::as_str))
     }
 }

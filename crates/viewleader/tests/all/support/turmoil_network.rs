@@ -3,6 +3,7 @@
 use futures::future::BoxFuture;
 use futures::{Stream, stream};
 use hyper_util::rt::TokioIo;
+use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,6 +18,11 @@ use viewleader::{Error, Network};
 
 /// The port where each host listens.
 pub const PORT: u16 = 7000;
+
+thread_local! {
+    /// The host whose firewall drops new connections. Open ones stay. A simulation runs on one thread.
+    pub static SHUT_HOST: Cell<Option<&'static str>> = const { Cell::new(None) };
+}
 
 /// The network as one host sees it.
 pub struct SimulatedNetwork {
@@ -34,6 +40,9 @@ impl Network for SimulatedNetwork {
     fn channel(&self, address: &str) -> Result<Channel, String> {
         let connect = |uri: Uri| async move {
             let host = uri.host().unwrap_or_default().to_owned();
+            if SHUT_HOST.get() == Some(&host) {
+                return std::future::pending().await;
+            }
             TcpStream::connect((host, uri.port_u16().unwrap_or(PORT))).await.map(TokioIo::new)
         };
         Ok(viewleader::endpoint(address)?
