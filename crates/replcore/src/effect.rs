@@ -109,6 +109,9 @@ pub enum Effect {
     },
     /// P59 (known cures): if a page for this receiver still waits to be read, it is urgent now.
     HurryRead { to: NodeId },
+    /// P109 (refills): data for a follower that is behind waits for an [`Event::Turn`](crate::Event::Turn). Pass this to
+    /// [`Refills::want`](crate::Refills::want). The primary asks again after [`Event::PeerUp`](crate::Event::PeerUp).
+    WantTurn { to: NodeId, wish: crate::Wish },
     /// Read the records that match a query, all at one instant that is not before this effect. Answer with
     /// [`Event::Scanned`](crate::Event::Scanned). Include values that are too long for the page. Hidden names may be
     /// among them.

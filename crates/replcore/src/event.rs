@@ -173,6 +173,8 @@ pub enum Event {
     Tick,
     /// P78 (slow is not dead): a tick while the lines to some peers are slow.
     DelayedTick { delays: Delays },
+    /// P109 (refills): the primary may send about so many bytes to a follower that is behind.
+    Turn { to: NodeId, bytes: usize },
     /// There is a new stream to this peer. Messages sent earlier may be lost.
     PeerUp { peer: NodeId },
     /// The stream to this peer is broken. Messages sent now would be lost.

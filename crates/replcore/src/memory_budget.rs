@@ -121,6 +121,7 @@ impl MemoryBudget {
         Settings {
             uncommitted_bytes_max: usual.uncommitted_bytes_max.min(small),
             requests_bytes_max: self.replicas(),
+            takes_turns: true,
             log_bytes_max: small,
             history_bytes_max: usual.history_bytes_max.min(small),
             old_values_bytes_max: self.snapshots_max(MemoryUse::default()),

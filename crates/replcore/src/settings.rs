@@ -19,6 +19,8 @@ pub struct Settings {
     pub fence_records_max: usize,
     /// Bytes of records in one chunk of a snapshot.
     pub chunk_bytes_max: usize,
+    /// P109 (refills): the driver answers [`Effect::WantTurn`](crate::Effect::WantTurn). Otherwise refills leave at once.
+    pub takes_turns: bool,
     /// Bytes of the log kept for replicas that are behind. A replica that needs more gets a snapshot.
     pub log_bytes_max: usize,
     /// Bytes of trimmed entries kept in memory for watchers.
@@ -46,6 +48,7 @@ impl Default for Settings {
             reads_waiting_max: 100_000,
             fence_records_max: 256,
             chunk_bytes_max: 256 << 10,
+            takes_turns: false,
             log_bytes_max: 16 << 20,
             history_bytes_max: 256 << 10,
             old_values_bytes_max: 64 << 20,

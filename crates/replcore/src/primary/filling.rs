@@ -48,12 +48,17 @@ impl Primary {
         1 + self.followers.iter().filter(is_ready).count() as u32 >= self.majority()
     }
 
+    /// P59 (known cures): whether the partition needs a follower that is behind.
+    pub(super) fn clients_wait(&self, local: &LocalReplica) -> bool {
+        // A follower that has failed silently still has its stream. Then entries wait.
+        !self.has_ready_majority(local) || self.waiting_ticks >= local.settings.resend_ticks
+    }
+
     pub(super) fn advance_snapshots(&mut self, local: &mut LocalReplica) {
         if self.followers.iter().all(|follower| follower.snapshot.is_none()) {
             return;
         }
-        // P59 (known cures): a follower that has failed silently still has its stream. Then entries wait.
-        let clients_wait = !self.has_ready_majority(local) || self.waiting_ticks >= local.settings.resend_ticks;
+        let clients_wait = self.clients_wait(local);
         for follower in &mut self.followers {
             if let Some(snapshot) = &mut follower.snapshot {
                 snapshot.set_urgent(local, follower.votes && clients_wait);
@@ -106,13 +111,17 @@ impl Primary {
 
     pub(super) fn tick_fillings(&mut self, local: &mut LocalReplica, delays: &Delays) {
         for follower in &mut self.followers {
+            // P109 (refills): while other partitions use the line, nothing is learned about this one.
+            let has_pause = follower.only_waits_for_turn() && delays.grace(follower.node) > 0;
             let Some(filling) = &mut follower.filling else { continue };
             let snapshot = follower.snapshot.as_ref();
-            let owes_answer = snapshot.is_none_or(SnapshotSender::awaits_answer);
+            let owes_answer = follower.wish.is_some() || snapshot.is_none_or(SnapshotSender::awaits_answer);
             let is_crowded = snapshot.is_some_and(|snapshot| !snapshot.is_reading());
             let count = |ticks: u32, goes_on: bool| if goes_on { local.settings.stuck_ticks.min(ticks + 1) } else { 0 };
-            filling.silent_ticks = count(filling.silent_ticks, owes_answer);
-            filling.crowded_ticks = count(filling.crowded_ticks, is_crowded);
+            if !has_pause {
+                filling.silent_ticks = count(filling.silent_ticks, owes_answer);
+                filling.crowded_ticks = count(filling.crowded_ticks, is_crowded);
+            }
             let data = &local.data;
             let is_too_far_behind = |snapshot: &mut SnapshotSender| {
                 let holds_log_back = snapshot.start.seq < data.checkpointed.min(data.committed);

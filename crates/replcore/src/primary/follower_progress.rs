@@ -3,8 +3,9 @@
 use super::lag::Lag;
 use super::resend_timer::ResendTimer;
 use super::snapshot_sender::SnapshotSender;
+use crate::refills::Wish;
 use std::collections::VecDeque;
-use types::{NodeId, Seq};
+use types::{Entry, NodeId, Seq};
 
 /// Another replica or the learner.
 #[derive(Clone, Hash, Debug)]
@@ -36,6 +37,13 @@ pub(crate) struct FollowerProgress {
     pub(crate) snapshot: Option<SnapshotSender>,
     /// From the beginning of its snapshot until it has caught up with the log.
     pub(super) filling: Option<Filling>,
+    /// P109 (refills): it was behind while nothing was in flight, and has not been sent all committed entries since. A follower that only
+    /// waits for room in its window is not refilling.
+    pub(super) is_refilling: bool,
+    /// What the primary has asked for, until its turn comes.
+    pub(super) wish: Option<Wish>,
+    /// What is left of the turn. 0 between events.
+    pub(super) turn_bytes: usize,
 }
 
 /// P60 (moves end): how well the filling of a follower goes.
@@ -57,6 +65,11 @@ pub(super) struct InFlight {
     pub(super) bytes: usize,
 }
 
+/// What an entry takes of a window or a turn.
+pub(super) fn sent_bytes(entry: &Entry) -> usize {
+    entry.payload.len() + 16
+}
+
 impl FollowerProgress {
     pub(super) fn new(node: NodeId, votes: bool, next: Seq, resend_ticks: u32) -> FollowerProgress {
         FollowerProgress {
@@ -75,7 +88,14 @@ impl FollowerProgress {
             snapshot_start: Seq(0),
             snapshot: None,
             filling: None,
+            is_refilling: false,
+            wish: None,
+            turn_bytes: 0,
         }
+    }
+
+    pub(super) fn in_flight_bytes(&self) -> usize {
+        self.in_flight.iter().map(|sent| sent.bytes).sum()
     }
 
     /// Until it has the snapshot, it is sent nothing else.

@@ -13,6 +13,7 @@
 //! - `expired_keys.rs`: deletes keys whose TTL is over before a request sees them
 //! - `lease_keys.rs`: deletes the keys of a lease that has ended, and reports when they are gone
 //! - `filling.rs`, `snapshot_sender.rs`: fill replicas that need more than the log
+//! - `turns.rs`: shares the line to a follower that is behind with other partitions
 
 mod admission;
 mod early_answers;
@@ -37,6 +38,7 @@ mod resend_timer;
 mod scans;
 pub(crate) mod snapshot_sender;
 pub(crate) mod transactions;
+mod turns;
 
 use crate::answer::Answer;
 use crate::delays::Patience;
@@ -208,6 +210,7 @@ impl Primary {
             Event::StateRead { to, snapshot, applied, records } => {
                 self.on_state_read(local, (to, snapshot), applied, records);
             }
+            Event::Turn { to, bytes } => self.on_turn(local, to, bytes),
             event if !self.is_serving => {
                 let refusal = Answer::Error(ErrorCode::Unavailable);
                 event.request().into_iter().for_each(|handle| local.outbox.reply(handle, refusal.clone()));

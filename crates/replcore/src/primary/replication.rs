@@ -2,7 +2,7 @@
 
 use super::Primary;
 use super::filling::is_log_overlong;
-use super::follower_progress::{Filling, FollowerProgress, InFlight};
+use super::follower_progress::{Filling, FollowerProgress, InFlight, sent_bytes};
 use crate::delays::Delays;
 use crate::effect::Effect;
 use crate::local_replica::LocalReplica;
@@ -27,6 +27,7 @@ impl Primary {
         }
         self.replicate(local);
         self.advance_snapshots(local);
+        self.ask_for_turns(local);
         self.begin_round(local);
     }
 
@@ -36,17 +37,28 @@ impl Primary {
         let (settings, data) = (local.settings, &local.data);
         let (committed, held_by_all) = (data.committed, data.held_by_all);
         for follower in &mut self.followers {
+            let mut turn_bytes = std::mem::take(&mut follower.turn_bytes);
             if follower.snapshot.is_some() || local.peers_down.contains(&follower.node) {
                 continue;
             }
             // A follower that lacks trimmed entries will answer `Mismatch`.
             follower.next = follower.next.max(data.log.trim().seq.next());
-            let mut in_flight_bytes: usize = follower.in_flight.iter().map(|sent| sent.bytes).sum();
+            let mut in_flight_bytes = follower.in_flight_bytes();
+            follower.is_refilling |= settings.takes_turns && follower.in_flight.is_empty();
             // P11 (one content per term and seq): entries that are not flushed may still be taken back.
             while follower.next <= self.flushed && in_flight_bytes < settings.window_bytes_max {
                 let prev = data.log.id_at(follower.next.before()).expect("the log contains a follower's next entry");
-                let entries = data.log.range(follower.next, self.flushed, settings.message_bytes_max);
-                let bytes: usize = entries.iter().map(|entry| entry.payload.len() + 16).sum();
+                let mut bytes_max = settings.message_bytes_max;
+                if follower.needs_turn_for_entries(committed) {
+                    // P109 (refills).
+                    if data.log.get(follower.next).is_none_or(|entry| sent_bytes(entry) > turn_bytes) {
+                        break;
+                    }
+                    bytes_max = bytes_max.min(turn_bytes);
+                }
+                let entries = data.log.range(follower.next, self.flushed, bytes_max);
+                let bytes: usize = entries.iter().map(sent_bytes).sum();
+                turn_bytes = turn_bytes.saturating_sub(bytes);
                 let end = Seq(prev.seq.0 + entries.len() as u64);
                 in_flight_bytes += bytes;
                 follower.in_flight.push_back(InFlight { first: follower.next, end, bytes });
@@ -56,6 +68,7 @@ impl Primary {
                 let body = Body::Append { prev, entries, committed, held_by_all };
                 local.outbox.send(follower.node, self.term, body);
             }
+            follower.is_refilling = follower.needs_turn_for_entries(committed);
         }
     }
 
@@ -211,6 +224,7 @@ impl Primary {
         // P60 (moves end): what was lost while it was away says nothing about the speed of the copy.
         follower.filling = follower.filling.take().filter(|_| follower.snapshot.is_some()).map(|_| Filling::default());
         follower.rewind();
+        follower.wish = None;
         (follower.told_committed, follower.told_held_by_all) = (Seq(0), Seq(0));
         if let Some(round) = open_round.filter(|round| follower.votes && follower.confirmed_round < *round) {
             local.outbox.send(peer, term, Body::Confirm { nonce: round });
@@ -219,6 +233,7 @@ impl Primary {
             snapshot.on_peer_up(local);
         }
         self.replicate(local);
+        self.probe_before_turn(local, peer);
     }
 
     pub(crate) fn on_tick(&mut self, local: &mut LocalReplica, delays: &Delays) {
@@ -241,7 +256,8 @@ impl Primary {
         for follower in self.followers.iter_mut().filter(|follower| !local.peers_down.contains(&follower.node)) {
             let mut is_probe = false;
             let grace = delays.grace(follower.node);
-            if follower.snapshot.is_none() && follower.matched < flushed && follower.entries_timer.tick(grace) {
+            let owes_answer = follower.matched < flushed && !follower.only_waits_for_turn();
+            if follower.snapshot.is_none() && owes_answer && follower.entries_timer.tick(grace) {
                 follower.rewind();
                 is_probe = follower.next > flushed;
             }
@@ -283,7 +299,7 @@ impl Primary {
             follower.lag.tick(follower.matched, local.data.committed, settings.stuck_ticks);
         }
         let waits = entries_wait || self.reads.needs_tick();
-        self.stuck_ticks = if waits { self.stuck_ticks + 1 } else { 0 };
+        self.stuck_ticks = if waits && !self.awaits_busy_line(delays) { self.stuck_ticks + 1 } else { 0 };
         let open_round = self.reads.open_round();
         let is_silent = |follower: &&FollowerProgress| {
             let owes_round = open_round.is_some_and(|round| follower.confirmed_round < round);

@@ -54,6 +54,8 @@ pub(crate) struct SnapshotSender {
     next_number: u64,
     /// Chunks that the receiver's state is not known to contain, in order.
     unanswered: VecDeque<Chunk>,
+    /// P109 (refills): chunks from this one on wait for a turn.
+    sent_before: u64,
     /// Chunks before this one have arrived, according to the last answer.
     arrived: u64,
     /// The missing chunks before this one were sent again. Until it arrives, an answer without news may be that to a duplicate.
@@ -125,6 +127,7 @@ impl SnapshotSender {
             stage: Stage::Records,
             next_number: 0,
             unanswered: VecDeque::new(),
+            sent_before: 0,
             arrived: 0,
             resent_before: None,
             timer: ResendTimer::new(local.settings.resend_ticks),
@@ -155,7 +158,28 @@ impl SnapshotSender {
     }
 
     pub(super) fn awaits_answer(&self) -> bool {
-        !self.unanswered.is_empty()
+        self.oldest() < self.sent_before
+    }
+
+    /// The sizes of the chunks that wait for a turn.
+    pub(super) fn unsent_bytes(&self) -> impl Iterator<Item = usize> {
+        self.unanswered.iter().filter(|chunk| chunk.number >= self.sent_before).map(Chunk::bytes)
+    }
+
+    /// Sends the chunks that wait for a turn, as far as they fit.
+    pub(super) fn send_unsent(&mut self, local: &mut LocalReplica, mut bytes_max: usize) {
+        let first = self.sent_before;
+        for chunk in self.unanswered.iter().filter(|chunk| chunk.number >= first) {
+            let Some(left) = bytes_max.checked_sub(chunk.bytes()) else { return };
+            (bytes_max, self.sent_before) = (left, chunk.number + 1);
+            let chunk = Chunk { asked: self.asked, ..chunk.clone() };
+            local.outbox.send(self.to, self.term, Body::Chunk(Box::new(chunk)));
+        }
+    }
+
+    /// The chunks that were sent, and have not arrived.
+    fn missing(&self) -> impl Iterator<Item = &Chunk> {
+        self.unanswered.iter().filter(|chunk| (self.arrived..self.sent_before).contains(&chunk.number))
     }
 
     /// Reads and sends as much as may be in flight.
@@ -244,8 +268,10 @@ impl SnapshotSender {
         }
         let chunk = Chunk { snapshot, number, start, records, deleted, settled, asked };
         self.next_number += 1;
-        self.unanswered.push_back(chunk.clone());
-        local.outbox.send(self.to, self.term, Body::Chunk(Box::new(chunk)));
+        self.unanswered.push_back(chunk);
+        if !local.settings.takes_turns {
+            self.send_unsent(local, usize::MAX);
+        }
     }
 
     /// The driver has read a page from a state that contained the entry `applied`. An empty page is the end.
@@ -340,8 +366,8 @@ impl SnapshotSender {
         if self.resent_before.is_some_and(|before| self.arrived <= before) {
             return;
         }
-        self.resent_before = Some(self.next_number);
-        for chunk in self.unanswered.iter().filter(|chunk| chunk.number >= self.arrived) {
+        self.resent_before = Some(self.sent_before);
+        for chunk in self.missing() {
             let chunk = Chunk { asked: self.asked, ..chunk.clone() };
             local.outbox.send(self.to, self.term, Body::Chunk(Box::new(chunk)));
         }
@@ -352,17 +378,19 @@ impl SnapshotSender {
         self.timer.reset();
         self.count_repetition();
         self.arrived = self.oldest();
+        if local.settings.takes_turns {
+            self.sent_before = self.arrived;
+        }
         self.resend_missing(local);
     }
 
     /// Repeats one chunk if the receiver has been silent for too long. The answer shows which others are missing.
     pub(super) fn on_tick(&mut self, local: &mut LocalReplica, delays: &Delays) {
-        if !local.is_up(self.to) || self.unanswered.is_empty() || !self.timer.tick(delays.grace(self.to)) {
+        if !local.is_up(self.to) || !self.awaits_answer() || !self.timer.tick(delays.grace(self.to)) {
             return;
         }
         self.count_repetition();
-        let missing = self.unanswered.iter().position(|chunk| chunk.number >= self.arrived);
-        let chunk = Chunk { asked: self.asked, ..self.unanswered[missing.unwrap_or(0)].clone() };
+        let chunk = Chunk { asked: self.asked, ..self.missing().next().unwrap_or(&self.unanswered[0]).clone() };
         local.outbox.send(self.to, self.term, Body::Chunk(Box::new(chunk)));
     }
 }

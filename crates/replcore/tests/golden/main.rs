@@ -48,6 +48,7 @@ scripts![
     log_mismatch,
     overload_limits,
     reads,
+    refill_turns,
     restart,
     retries,
     reused_ids,

@@ -39,6 +39,8 @@ pub(crate) enum ShardInput {
     TransactionMessages(Vec<(PartitionId, TransactionMessage)>),
     /// The stream to this peer was opened, closed, or has lost messages.
     PeerStreamChanged(NodeId),
+    /// P109 (refills): these partitions may each send so many bytes to this peer. The shard answers when the outbox has its messages.
+    Turns { to: NodeId, turns: Arc<[(PartitionId, usize)]>, sent: oneshot::Sender<()> },
     /// A newer view, which is on disk.
     View(Arc<View>),
     /// An event for one replica, such as the viewleader's answer to a report.

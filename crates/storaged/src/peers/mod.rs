@@ -13,6 +13,7 @@
 
 pub(crate) mod detours;
 mod probes;
+mod refills;
 mod round_trips;
 pub(crate) mod silent_peers;
 pub(crate) mod stream;

@@ -4,6 +4,7 @@ use crate::messaging::codec::{replication, transactions};
 use crate::messaging::outbox::peer::{PeerOutbox, StreamNumber};
 use crate::messaging::promise_counter::PromiseCounter;
 use crate::messaging::shard_inbox::{ShardInput, Shards};
+use crate::peers::refills::give_turns;
 use futures::Stream;
 use metrics::counter;
 use replcore::{Body, Message};
@@ -78,7 +79,7 @@ pub(crate) async fn run(
     outbox: &PeerOutbox,
     number: StreamNumber,
     from: Incarnation,
-    (mut inbound, meter): (Inbound, Meter),
+    inbound: (Inbound, Meter),
     shards: &Shards,
     promises: &PromiseCounter,
     on_batch: impl Fn(&v1::PeerBatch),
@@ -88,7 +89,20 @@ pub(crate) async fn run(
     }
     let peer = outbox.peer();
     shards.broadcast(|| ShardInput::PeerStreamChanged(peer)).await;
-    let batches = counter!("storaged_peer_batches_total");
+    tokio::select! {
+        ended = receive(outbox, from, inbound, (shards, promises), on_batch) => ended,
+        never = give_turns(outbox, number, shards) => match never {},
+    }
+}
+
+async fn receive(
+    outbox: &PeerOutbox,
+    from: Incarnation,
+    (mut inbound, meter): (Inbound, Meter),
+    (shards, promises): (&Shards, &PromiseCounter),
+    on_batch: impl Fn(&v1::PeerBatch),
+) -> String {
+    let (peer, batches) = (outbox.peer(), counter!("storaged_peer_batches_total"));
     loop {
         let batch = tokio::select! {
             biased;

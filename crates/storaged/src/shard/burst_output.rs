@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
 use types::{NodeId, PartitionId};
 use wal::Records;
 
@@ -26,6 +27,8 @@ pub(crate) struct BurstOutput {
     clients_to_wake: Vec<Arc<ClientOutbox>>,
     /// Messages for primaries on this node, by shard.
     pub(super) for_shards: BTreeMap<usize, Vec<(PartitionId, TransactionMessage)>>,
+    /// P109 (refills): the streams that wait for the messages of their turns.
+    pub(super) rounds: Vec<oneshot::Sender<()>>,
     pub(super) answered: Vec<Answered>,
     /// Approximate bytes of the keys and values that the burst has taken in.
     pub(super) bytes: usize,
@@ -118,6 +121,10 @@ impl BurstOutput {
             log.submit(log_records, Box::new(done));
         }
         counts.peer_messages = self.peers.values_mut().map(|peer| peer.messages.send(&peer.outbox)).sum();
+        for sent in self.rounds.drain(..) {
+            // The stream may have ended.
+            let _ended = sent.send(());
+        }
         for client in self.clients_to_wake.drain(..) {
             client.wake();
         }

@@ -56,6 +56,9 @@ impl Shard {
                     self.context.snapshot_reader.read(page, self.completions.clone());
                 }
                 Effect::HurryRead { to } => self.context.snapshot_reader.hurry(partition, to),
+                Effect::WantTurn { to, wish } => {
+                    self.output.peer(to).into_iter().for_each(|outbox| outbox.want_turn(partition, wish));
+                }
                 Effect::ScanState { handle, generation, query } => {
                     let place = self.requests.pending().get(handle).and_then(|request| request.reply_to.place());
                     let (keyspace, place) = (Keyspace { partition, generation }, place.map(Arc::downgrade));

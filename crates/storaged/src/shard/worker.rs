@@ -256,6 +256,7 @@ impl Shard {
             }
             ShardInput::TransactionMessages(messages) => self.on_transaction_messages(messages),
             ShardInput::PeerStreamChanged(peer) => self.on_peer_stream_changed(peer),
+            ShardInput::Turns { to, turns, sent } => self.take_turns(to, &turns, sent),
             ShardInput::View(view) => self.change_view(&view),
             ShardInput::ForReplica(partition, event) => self.step(self.slot_of(partition), *event),
             ShardInput::LeasesEnded(leases) => self.expiry.timers.leases_ended(&leases, self.now),

@@ -189,6 +189,11 @@ pub(crate) enum NodeInput {
     Tick,
     Forget,
     Saved,
+    /// P109 (refills): the next round may be possible. The peer has everything up to the mark `arrived`.
+    Round {
+        peer: NodeId,
+        arrived: u64,
+    },
     PeerUp(NodeId),
     PeerDown(NodeId),
     Damaged(PartitionId),

@@ -32,6 +32,11 @@ pub(crate) struct Network {
     /// A value of this size takes this long on all links between nodes. Short messages stay quick: they are not scaled down as values are.
     thin: Option<(usize, Micros)>,
     thin_values: u64,
+    /// A machine to which all others share one line, with its bytes per second; and until when that line is busy.
+    shared: Option<(usize, u64)>,
+    shared_until: Micros,
+    /// P109 (refills): counts the bytes and pings that each link was given.
+    marks: BTreeMap<(Endpoint, Endpoint), u64>,
     /// A machine that is, or was, far from the others, and its extra delay in each direction.
     far: Option<(usize, Micros)>,
     /// P78 (slow is not dead): what a node's pings would show about the line to each peer.
@@ -60,6 +65,9 @@ impl Network {
             narrowed,
             thin: None,
             thin_values: 0,
+            shared: None,
+            shared_until: 0,
+            marks: BTreeMap::new(),
             far: None,
             slow,
         }
@@ -81,7 +89,13 @@ impl Network {
         let (values, value_takes) =
             self.thin.map_or((0, 0), |(value_bytes, takes)| ((bytes / value_bytes) as u64, takes));
         self.thin_values += values;
-        let sent_after = backlog + values * value_takes + bytes as u64 * narrowed * 1_000 * MS / bandwidth;
+        let shared = self.shared_bandwidth(link);
+        let takes = bytes as u64 * narrowed * 1_000 * MS / shared.unwrap_or(bandwidth);
+        let sent_after = backlog + values * value_takes + takes;
+        if shared.is_some() {
+            self.shared_until = now + sent_after;
+        }
+        *self.marks.entry(link).or_default() += bytes as u64;
         self.busy_until.insert(link, now + sent_after);
         let (back, distance) = ((link.1, link.0), self.distance(link));
         if sent_after + distance > MS {
@@ -89,6 +103,31 @@ impl Network {
             [link, back].into_iter().for_each(|it| self.slow.entry(it).or_default().note(now / MS, round_trip_ms));
         }
         Some(sent_after + distance + self.between_nodes.delay_max)
+    }
+
+    pub(crate) fn mark(&self, link: (Endpoint, Endpoint)) -> u64 {
+        self.marks.get(&link).copied().unwrap_or(0)
+    }
+
+    /// The mark of a ping that follows all messages on this link, and the time until its answer.
+    pub(crate) fn ping(&mut self, now: Micros, link: (Endpoint, Endpoint)) -> (u64, Micros) {
+        *self.marks.entry(link).or_default() += 1;
+        let one_way = self.distance(link) + self.between_nodes.delay_max;
+        (self.mark(link), self.backlog(now, link) + self.backlog(now, (link.1, link.0)) + 2 * one_way)
+    }
+
+    /// From now on, all links to this machine share one line with so many bytes per second. `None` ends that.
+    pub(crate) fn share_line(&mut self, line: Option<(usize, u64)>) {
+        self.shared = line;
+    }
+
+    fn shared_bandwidth(&self, (_, to): (Endpoint, Endpoint)) -> Option<u64> {
+        self.shared.filter(|(machine, _)| to == Endpoint::Node(*machine)).map(|(_, bandwidth)| bandwidth)
+    }
+
+    /// For how long the shared line is busy with earlier messages.
+    pub(crate) fn shared_backlog(&self, now: Micros) -> Micros {
+        self.shared_until.saturating_sub(now)
     }
 
     /// The machines whose lines to this one are slow and not cut, each with its delay in milliseconds.
@@ -130,7 +169,8 @@ impl Network {
 
     /// For how long the link is busy with earlier messages.
     pub(crate) fn backlog(&self, now: Micros, link: (Endpoint, Endpoint)) -> Micros {
-        self.busy_until.get(&link).map_or(0, |until| until.saturating_sub(now))
+        let shared = self.shared_bandwidth(link).map_or(0, |_| self.shared_backlog(now));
+        self.busy_until.get(&link).map_or(0, |until| until.saturating_sub(now)).max(shared)
     }
 
     /// Divides the bandwidth of all links to this receiver from now on. 1 ends that.

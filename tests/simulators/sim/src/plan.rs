@@ -238,6 +238,8 @@ impl Plan {
             reads_waiting_max: 1000,
             fence_records_max: 0,
             chunk_bytes_max: [1, 60, 400][random.index(3)],
+            // Turns only delay messages, which these networks do anyway.
+            takes_turns: false,
             log_bytes_max: [50, 300, 3_000, 16 << 20][random.index(4)],
             history_bytes_max: [0, 200, 2_000, 256 << 10][random.index(4)],
             old_values_bytes_max: if fast { 500 } else { 64 << 20 },

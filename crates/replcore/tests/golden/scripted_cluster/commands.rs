@@ -40,6 +40,8 @@ pub(crate) enum Command {
         history_bytes: Option<usize>,
         #[arg(key)]
         fence_records: Option<usize>,
+        #[arg(key)]
+        turns: Option<bool>,
     },
     /// `partition 1 nodes=4-5-6`: starts nodes with replicas of another partition. The nodes of `cluster` have
     /// partition 0.
@@ -195,6 +197,8 @@ pub(crate) enum Command {
     Mend,
     /// `peer_up 1 2`: node 1 has a new stream to node 2.
     PeerUp { node: u64, peer: u64 },
+    /// `turn 1 2 50`: node 1 may refill node 2 with 50 bytes. It needs `cluster 3 turns=true`.
+    Turn { node: u64, peer: u64, bytes: usize },
 
     // ------------------------------------------------------------------------------------------ other partitions
     /// `peer_down 1 2`: the stream from node 1 to node 2 is broken.
@@ -361,6 +365,7 @@ impl goldenscript::Runner for ScriptedCluster {
                 log_bytes,
                 history_bytes,
                 fence_records,
+                turns,
             } => {
                 let settings = &mut self.settings;
                 settings.window_bytes_max = window_bytes.unwrap_or(settings.window_bytes_max);
@@ -370,6 +375,7 @@ impl goldenscript::Runner for ScriptedCluster {
                 settings.chunk_bytes_max = chunk_bytes.unwrap_or(settings.chunk_bytes_max);
                 settings.log_bytes_max = log_bytes.unwrap_or(settings.log_bytes_max);
                 settings.history_bytes_max = history_bytes.unwrap_or(settings.history_bytes_max);
+                settings.takes_turns = turns.unwrap_or(settings.takes_turns);
                 settings.fence_records_max = fence_records.unwrap_or(settings.fence_records_max);
                 return self.cluster(*nodes);
             }
@@ -583,6 +589,9 @@ impl goldenscript::Runner for ScriptedCluster {
             }
             Command::PeerDown { node, peer } => self.step(*node, Event::PeerDown { peer: NodeId(*peer) }, &mut out)?,
             Command::PeerUp { node, peer } => self.step(*node, Event::PeerUp { peer: NodeId(*peer) }, &mut out)?,
+            Command::Turn { node, peer, bytes } => {
+                self.step(*node, Event::Turn { to: NodeId(*peer), bytes: *bytes }, &mut out)?;
+            }
             Command::Apply(nodes) => {
                 for node in nodes {
                     self.apply(*node, &mut out)?;

@@ -153,6 +153,10 @@ pub(crate) fn effect(effect: &Effect) -> String {
                 after.as_ref().map_or("from the beginning".into(), |key| format!("after {}", key.name.escape_ascii()));
             format!("reads {generation} {from} for {to}{}", if *is_urgent { ", urgently" } else { "" })
         }
+        Effect::WantTurn { to, wish } => {
+            let urgently = if wish.is_urgent { ", urgently" } else { "" };
+            format!("wants a turn of {} to {} bytes for {to}{urgently}", wish.least_bytes, wish.bytes)
+        }
         Effect::HurryRead { to } => format!("hurries its reading for {to}"),
         Effect::Install { generation, number, start, .. } => {
             let end = start.map(|start| format!(", the last chunk of {start:?}")).unwrap_or_default();

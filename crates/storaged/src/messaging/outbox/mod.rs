@@ -8,3 +8,4 @@ pub(crate) mod peer;
 pub(crate) mod peer_batch;
 pub(crate) mod peers;
 pub(crate) mod responses;
+mod rounds;

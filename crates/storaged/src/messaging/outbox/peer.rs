@@ -4,16 +4,18 @@
 //! [`DeliveryPeriod`] tells them to do so at once.
 
 use super::line::Line;
+use super::rounds::Rounds;
 use crate::messaging::codec::replication::wire_bytes;
 use crate::messaging::log_position::LogPosition;
 use bytes::Bytes;
 use daemon::KnownMarks;
 use dispatcher::memory::{Held, PEERS};
 use parking_lot::Mutex;
+use replcore::Wish;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
-use types::{Incarnation, NodeId};
+use types::{Incarnation, NodeId, PartitionId};
 use wire::v1;
 
 /// One peer's queue may take the free memory divided by this number.
@@ -47,6 +49,8 @@ pub(crate) struct PeerOutbox {
     sender: SenderIdentity,
     state: Mutex<State>,
     drained: Notify,
+    /// P109 (refills): the next round may be possible.
+    round_due: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +76,7 @@ struct State {
     /// Messages were sent since the last ping.
     was_used: bool,
     line: Line,
+    rounds: Rounds,
     /// Since when `messages` has not been empty.
     waiting_since: Option<Instant>,
     messages: Vec<v1::PeerMessage>,
@@ -97,7 +102,7 @@ impl State {
 
 impl PeerOutbox {
     pub(crate) fn new(peer: NodeId, sender: SenderIdentity) -> PeerOutbox {
-        PeerOutbox { peer, sender, state: Mutex::default(), drained: Notify::new() }
+        PeerOutbox { peer, sender, state: Mutex::default(), drained: Notify::new(), round_due: Notify::new() }
     }
 
     pub(crate) fn peer(&self) -> NodeId {
@@ -122,14 +127,15 @@ impl PeerOutbox {
                 messages.clear();
                 return;
             }
-            let bytes: usize = messages.iter().map(wire_bytes).sum();
-            let bytes = state.bytes + bytes;
+            let added: usize = messages.iter().map(wire_bytes).sum();
+            let bytes = state.bytes + added;
             if state.bytes > 0 && bytes > PEERS.free() / FREE_MEMORY_DIVISOR {
                 messages.clear();
                 state.overflowed = true;
                 return;
             }
             state.set_bytes(bytes);
+            state.rounds.count(added);
             state.messages.append(messages);
             state.was_used = true;
             state.writer.take()
@@ -144,6 +150,7 @@ impl PeerOutbox {
         state.up = false;
         state.incarnation = Incarnation(0);
         state.greet = true;
+        state.rounds = Rounds::default();
         (state.ping, state.pong, state.clock_answer) = (false, false, None);
         state.messages.clear();
         state.set_bytes(0);
@@ -200,7 +207,11 @@ impl PeerOutbox {
         let bytes = batch.messages.iter().map(wire_bytes).sum();
         let mut state = self.state.lock();
         state.line.count(bytes);
-        state.line.on_batch(Instant::now(), batch);
+        let now = Instant::now();
+        state.line.on_batch(now, batch);
+        if state.rounds.on_batch(now, batch) {
+            self.round_due.notify_waiters();
+        }
         if batch.ping {
             state.pong = true;
             let writer = state.writer.take();
@@ -217,6 +228,35 @@ impl PeerOutbox {
         let writer = state.writer.take();
         drop(state);
         wake(writer);
+    }
+
+    /// P109 (refills): a primary has data for the peer, which is behind. A new stream forgets that, and the primaries ask again.
+    pub(crate) fn want_turn(&self, partition: PartitionId, wish: Wish) {
+        self.state.lock().rounds.want(partition, wish);
+        self.round_due.notify_waiters();
+    }
+
+    /// Waits for the next turns. Call [`PeerOutbox::end_round`] when their messages are here. Never returns if the stream is over.
+    pub(crate) async fn next_round(&self, stream: StreamNumber) -> Vec<(PartitionId, usize)> {
+        loop {
+            let due = self.round_due.notified();
+            let turns = Some(self.state.lock())
+                .filter(|state| state.streams == stream.0)
+                .and_then(|mut state| state.rounds.next(Instant::now()));
+            match turns {
+                Some(turns) => return turns,
+                None => due.await,
+            }
+        }
+    }
+
+    pub(crate) fn end_round(&self, stream: StreamNumber) {
+        let mut state = self.state.lock();
+        if state.streams == stream.0 {
+            state.rounds.end(Instant::now());
+            drop(state);
+            self.ping();
+        }
     }
 
     /// Asks the peer to answer at once.
@@ -275,7 +315,7 @@ impl PeerOutbox {
     /// See [`Line::delay_ms`].
     pub(crate) fn delay_ms(&self) -> u64 {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        let waited = state.waited(now);
+        let waited = state.waited(now).max(state.rounds.delay(now));
         state.line.note_wait(now, waited);
         state.line.delay_ms(now)
     }
@@ -341,7 +381,9 @@ impl PeerOutbox {
         };
         let (incarnation, sent_bytes) = (state.incarnation, bytes_before - state.bytes);
         state.line.count(sent_bytes);
-        Poll::Ready(Some(v1::PeerBatch { waited_ms, ..self.batch(&mut state, now, incarnation, messages) }))
+        let mut batch = v1::PeerBatch { waited_ms, ..self.batch(&mut state, now, incarnation, messages) };
+        state.rounds.mark(&mut batch, bytes_before - sent_bytes);
+        Poll::Ready(Some(batch))
     }
 
     fn batch(
@@ -370,6 +412,8 @@ impl PeerOutbox {
             clock_answer: state.clock_answer.take(),
             heard_ago_ms: state.line.heard_ago(now).map_or(0, millis),
             waited_ms: 0,
+            mark: 0,
+            heard_mark: 0,
         }
     }
 

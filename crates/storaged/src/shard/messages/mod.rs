@@ -6,6 +6,7 @@ use super::worker::Shard;
 use crate::messaging::shard_inbox::Completion;
 use crate::shard::withheld_data::without_entries;
 use replcore::{Body, CountAnswer, Early, Event, Message, PromiseCount, TransactionMessage, Verdict, check_message};
+use tokio::sync::oneshot;
 use types::{NodeId, PartitionId};
 
 impl Shard {
@@ -67,6 +68,16 @@ impl Shard {
         {
             self.output.send(to, partition, message);
         }
+    }
+
+    /// P109 (refills): gives this shard's partitions their turns.
+    pub(super) fn take_turns(&mut self, to: NodeId, turns: &[(PartitionId, usize)], sent: oneshot::Sender<()>) {
+        for &(partition, bytes) in turns {
+            if self.context.shards.index_of(partition) == self.context.index {
+                self.step(self.slot_of(partition), Event::Turn { to, bytes });
+            }
+        }
+        self.output.rounds.push(sent);
     }
 
     /// P17 (confirmed reads): asks each peer once for all reads of this burst.

@@ -471,6 +471,7 @@ fn carry_out(state: &mut WorldState, id: NodeId, effect: Effect) {
         | Effect::ReportKeysGone { .. }
         | Effect::ReadState { .. }
         | Effect::HurryRead { .. }
+        | Effect::WantTurn { .. }
         | Effect::Install { .. }
         | Effect::ScanState { .. }
         | Effect::SendToPartition { .. }

@@ -19,6 +19,7 @@
 //! | `zones` | P64 (zones): no move gives up the safety of zones, and `status` claims it only if it is there |
 //! | `harm` | where doing nothing would keep serving, the cluster's own action doesn't stop that |
 //! | `lines` | P78 (slow is not dead), P79 (far nodes): the same on thin and long lines, which some seeds have before the outages |
+//! | `refill` | P109 (refills): the same for a machine that returns behind a thin line, which other seeds have instead |
 //! | `relief` | P82 (relief): in the end, new nodes have relieved full [`disks`], and only what doesn't fit waits |
 
 mod disks;
@@ -30,6 +31,7 @@ mod memory;
 mod moves;
 mod outages;
 mod plan;
+mod refill;
 mod relief;
 mod scene;
 mod service;
@@ -49,6 +51,7 @@ use fronts::Fronts;
 use lines::Lines;
 use outages::Outages;
 use plan::Load;
+use refill::Refill;
 use scene::{Finding, Scene};
 use troubles::Troubles;
 use types::{Configure, Operation};
@@ -65,8 +68,9 @@ const PHASE_MAX: Micros = 900 * SECOND;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Filling,
-    /// Only some seeds have it.
+    /// Only some seeds have one of these two.
     Lines(Lines),
+    Refill(Refill),
     Troubled,
     Lasting,
     Over,
@@ -94,6 +98,7 @@ struct Run {
     fronts: Fronts,
     judges: Judges,
     has_bad_lines: bool,
+    has_refill: bool,
     phase: Phase,
     phase_began: Micros,
 }
@@ -110,6 +115,7 @@ pub(crate) fn run(seed: u64, detail: TraceDetail) -> Report {
     world.ctx.after(STEP, WorldEvent::Look);
     let (fronts, judges) = Default::default();
     let has_bad_lines = seed % 3 == 2 && disks.is_none();
+    let has_refill = seed % 3 == 1 && disks.is_none();
     let mut run = Run {
         world,
         load,
@@ -120,6 +126,7 @@ pub(crate) fn run(seed: u64, detail: TraceDetail) -> Report {
         fronts,
         judges,
         has_bad_lines,
+        has_refill,
         phase: Phase::Filling,
         phase_began: 0,
     };
@@ -199,13 +206,19 @@ impl Run {
                     self.judges.relief = relief::Relief::before(self.scene());
                 }
                 let lines = self.has_bad_lines.then(|| Lines::begin(&mut self.world, &self.load, &self.writers));
-                lines.flatten().map_or(Phase::Troubled, Phase::Lines)
+                let refill = self.has_refill.then(|| Refill::begin(&mut self.world, &self.load, &mut self.outages));
+                lines.flatten().map(Phase::Lines).or(refill.flatten().map(Phase::Refill)).unwrap_or(Phase::Troubled)
             }
             Phase::Lines(lines) if !lines.are_over(now) => {
                 let finding = lines.step(&mut self.world, &self.writers);
                 return self.note("lines", finding);
             }
-            Phase::Lines(_) => Phase::Troubled,
+            Phase::Refill(mut refill) if !refill.is_over() => {
+                let finding = refill.step(&mut self.world, &self.load);
+                self.phase = Phase::Refill(refill);
+                return self.note("refill", finding);
+            }
+            Phase::Lines(_) | Phase::Refill(_) => Phase::Troubled,
             Phase::Troubled if lasted < self.world.ctx.plan.busy => {
                 if let Some(disks) = &mut self.disks {
                     disks.act(lasted, &mut self.world, &mut self.outages, &mut self.writers);

@@ -7,7 +7,7 @@ use replcore::Settings;
 use types::limits::HEARTBEAT_EVERY;
 
 /// What stands for one MiB.
-const MIB: usize = 4_096;
+pub(super) const MIB: usize = 4_096;
 const PAGE_BYTES: usize = MIB / 4;
 /// The size of the values in a large partition.
 const LONG_VALUE_BYTES: usize = MIB / 4;
@@ -93,6 +93,7 @@ pub(super) fn draw(random: &mut Random) -> (Plan, Load) {
         message_bytes_max: MIB,
         window_bytes_max: 8 * MIB,
         chunk_bytes_max: PAGE_BYTES,
+        takes_turns: true,
         // As with a `--memory` of 128 or 512 MiB.
         log_bytes_max: [4, 16][random.index(2)] * MIB,
         history_bytes_max: 0,

@@ -336,6 +336,7 @@ impl Node {
                 process.pages.push((partition, to), snapshot, is_urgent, job);
                 self.read_next_page(ctx);
             }
+            Effect::WantTurn { to, wish } => self.want_turn(ctx, to, partition, wish),
             Effect::HurryRead { to } => {
                 process.pages.hurry((partition, to));
                 self.read_next_page(ctx);

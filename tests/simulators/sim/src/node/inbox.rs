@@ -178,14 +178,17 @@ impl Node {
                 }
                 self.revisit_glances(ctx, touched, |held, _| held.give_up());
             }
+            NodeInput::Round { peer, arrived } => touched.extend(self.send_rounds(ctx, peer, arrived)),
             NodeInput::PeerUp(peer) => {
                 self.forget_rounds(peer);
+                self.forget_refills(peer);
                 for partition in (0..ctx.plan.partitions).map(PartitionId) {
                     one(self, ctx, partition, Event::PeerUp { peer });
                 }
             }
             NodeInput::PeerDown(peer) => {
                 self.forget_rounds(peer);
+                self.forget_refills(peer);
                 if let Some(start) = self.start_number() {
                     let delay = ctx.between(MS, RECONNECT_EVERY);
                     ctx.process(delay, self.machine, start, ProcessEvent::Reconnect(peer));

@@ -9,6 +9,7 @@ mod effects;
 mod glances;
 mod grants;
 mod inbox;
+mod refills;
 mod snapshot_pages;
 mod viewleader_session;
 mod watches_and_expiry;
@@ -59,6 +60,7 @@ struct RunningProcess {
     state_busy_until: Micros,
     /// Pages of snapshots that wait to be read.
     pages: SnapshotQueue<StateJob>,
+    refills: BTreeMap<NodeId, replcore::Refills>,
     /// A page is being read.
     is_reading: bool,
     /// When the queue is asked again.
@@ -181,6 +183,7 @@ impl Node {
             saving: false,
             state_busy_until: 0,
             pages: SnapshotQueue::default(),
+            refills: BTreeMap::new(),
             is_reading: false,
             next_page_at: 0,
             writing_view: Epoch(0),
