@@ -1,6 +1,7 @@
 //! What storage nodes report to the leader with their heartbeats. It is not replicated: a new leader receives all of it
 //! again within a moment.
 
+use crate::cluster_state::ClusterState;
 use crate::sickness::Symptoms;
 use crate::traffic::NodeTraffic;
 use std::collections::{BTreeMap, BTreeSet};
@@ -226,6 +227,20 @@ impl Heartbeats {
     /// The followers that are behind; `None` unless `primary` serves the partition in this term.
     pub fn behind(&self, partition: PartitionId, primary: NodeId, term: Term) -> Option<&BTreeSet<NodeId>> {
         self.serving(partition, primary, term).map(|serving| &serving.behind)
+    }
+
+    /// P109 (refills): the nodes that have a replica which is behind for more than a moment. Learners don't count, because a move may take
+    /// hours. Nor do damaged replicas, which never catch up.
+    pub fn catching_up(&self, state: &ClusterState) -> BTreeSet<NodeId> {
+        let mut nodes = BTreeSet::new();
+        for Serving { partition, term, behind, .. } in self.serving.values().filter(|it| !it.behind.is_empty()) {
+            let current = state.view().and_then(|view| view.configuration(*partition));
+            if let Some(current) = current.filter(|current| current.term == *term && !self.was_level(*partition)) {
+                let replicas = current.replicas.iter().copied();
+                nodes.extend(replicas.filter(|node| behind.contains(node) && state.is_usable(*partition, *node)));
+            }
+        }
+        nodes
     }
 
     /// The learner that has caught up; `None` unless `primary` serves the partition in this term and says so.

@@ -6,6 +6,7 @@
 //! [`node_states`] lists the states in which the leader can see a node, and [`next_change`] chooses what the leader proposes.
 
 mod events;
+mod handovers;
 mod next_change;
 mod node_states;
 mod outlook;
@@ -99,6 +100,8 @@ pub struct Leader {
     proposing: bool,
     /// When the pause before the next balancing of primaries began. Registrations, failovers, moves and balancing itself restart it.
     unrest_ms: u64,
+    /// P55 (slow disks): since when balancing has had handovers whose takeovers would be slow.
+    postponed_since_ms: Option<u64>,
     /// The time of the last change that moved replicas.
     stepped_ms: u64,
     dead_since_ms: BTreeMap<NodeId, u64>,
@@ -140,6 +143,7 @@ impl Leader {
             announcements: Announcements::default(),
             new_starts: BTreeMap::new(),
             unrest_ms: now_ms,
+            postponed_since_ms: None,
             stepped_ms: now_ms,
         }
     }

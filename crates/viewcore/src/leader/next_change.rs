@@ -7,10 +7,6 @@ use crate::plan;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{NodeId, PartitionId};
 
-/// The most primaries that one balancing change moves. Each move interrupts its partition for a moment.
-const BALANCE_MOVES_MAX: usize = 32;
-/// The limit if some nodes are preferred primaries. They get many more partitions, and their clients should be interrupted only once.
-const PREFERRED_MOVES_MAX: usize = 256;
 /// The time between two balancing changes, and from the last failure or return of a node to the next one.
 const BALANCE_PAUSE_MS: u64 = 2_000;
 /// The time between two changes that move replicas. Every change costs every node an fsync, so steps that become ready
@@ -73,8 +69,7 @@ impl Leader {
         }
         // The pause starts again even if nothing has to move: this plan is the most expensive part of a tick.
         self.unrest_ms = now_ms;
-        let moves_max = if self.heartbeats.preferred().is_empty() { BALANCE_MOVES_MAX } else { PREFERRED_MOVES_MAX };
-        plan::balance_primaries(state, &self.heartbeats, &avoid, &self.far(), moves_max)
+        self.next_handovers(now_ms, state)
     }
 
     fn awaits_disks(&self, now_ms: u64, state: &ClusterState, alive: &BTreeSet<NodeId>) -> bool {
@@ -122,7 +117,11 @@ impl Leader {
             .filter(|(partition, stuck)| has_cure(**partition, stuck) || self.backoff.may_move(**partition, now_ms))
             .map(|(partition, stuck)| (*partition, &stuck.report))
             .collect();
-        let change = plan::replace_stuck(state, &self.partitions, &stuck, stuck_lately, avoid, answers)?;
+        if stuck.is_empty() {
+            return None;
+        }
+        let avoid = avoid | &self.heartbeats.catching_up(state);
+        let change = plan::replace_stuck(state, &self.partitions, &stuck, stuck_lately, &avoid, answers)?;
         let moved = change.placements.iter().map(|(partition, _)| partition);
         for partition in moved.chain(change.steps.iter().map(|(partition, _)| partition)) {
             self.backoff.moved(*partition, self.stuck[partition].primary, now_ms);

@@ -9,6 +9,7 @@
 //! | doubtful | held back, or gravely sick | is replaced as primary wherever a majority without doubtful nodes exists |
 //! | avoided | restarts or stalls often, has a nearly full disk, or is gravely sick | hands its primaries to better replicas |
 //! | far | much slower to reach a majority than other replicas, and no preferred primary | loses its primaries in balancing |
+//! | catching up | one of its replicas has been behind for more than a moment | keeps its primaries, and gets more only if no other replica can lead |
 //! | avoided in rebalancing | avoided, far, held back, or most witnesses can't reach it | gets no primaries from balancing |
 //!
 //! - A gone node is dead in the view, and a held-back node is alive. The other states don't depend on the view, but matter only for a

@@ -3,7 +3,7 @@
 use super::Leader;
 use crate::cluster_state::ClusterState;
 use crate::plan::layout::Concession;
-use crate::plan::{self, Forecast, PlannedMove};
+use crate::plan::{Forecast, PlannedMove};
 use crate::{concessions, rebalance_progress};
 use std::collections::BTreeMap;
 use types::rebalance::Moves;
@@ -55,9 +55,7 @@ impl Leader {
         for moving in moves.underway.iter_mut().filter(|moving| moving.filling && moving.blocked.is_none()) {
             moving.blocked = stuck.get(&moving.partition).map(|cause| (*cause).to_owned());
         }
-        let avoid = self.avoided_in_rebalancing(now_ms);
-        let balance = plan::balance_primaries(state, &self.heartbeats, &avoid, &self.far(), usize::MAX);
-        let handovers = balance.map_or(0, |change| change.placements.len() as u32);
+        let handovers = self.handovers(now_ms, state).map_or(0, |change| change.placements.len() as u32);
         Moves {
             handovers,
             tolerates_now: self.tolerates(now_ms, state),

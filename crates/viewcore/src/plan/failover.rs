@@ -5,6 +5,7 @@ use super::primary_choice::{PrimaryChooser, with_primary_first};
 use crate::cluster_state::{self, ClusterState};
 use crate::command::{Cause, Change, Step};
 use crate::heartbeats::Heartbeats;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{NodeId, PartitionId};
 
@@ -24,7 +25,8 @@ pub struct Findings {
 /// change of the view, however many partitions it affects.
 ///
 /// The new primary must be usable: alive, not doubtful, and its replica not damaged. Replicas that are behind or were stuck lately,
-/// and nodes to be avoided, are the last choice. Otherwise the node that leads the fewest partitions for its weight is chosen.
+/// and nodes that are catching up or to be avoided, are the last choice.
+/// Otherwise the node that leads the fewest partitions for its weight is chosen.
 ///
 /// - A primary that is only to be avoided is replaced once it serves. Before that, the leader can't know which replicas
 ///   are up to date.
@@ -48,6 +50,8 @@ pub fn failover(
         is_alive(node) && !doubtful.contains(&node) && !state.out_of_service.contains_key(&(partition, node))
     };
     let mut chooser = PrimaryChooser::new(state, index);
+    // P109 (refills): the reports of a dead primary are gone, but those of the others show who is behind.
+    let catching_up = LazyCell::new(|| heartbeats.catching_up(state));
     let mut placements = Vec::new();
     let not_alive = state.nodes().filter(|info| !info.alive && !alive.contains(&info.id)).map(|info| info.id);
     // All others keep their primaries.
@@ -57,8 +61,10 @@ pub fn failover(
         let usable = |node: NodeId| is_usable(partition, node);
         let behind = heartbeats.behind(partition, primary, configuration.term);
         let up_to_date = |node: NodeId| usable(node) && !behind.is_some_and(|behind| behind.contains(&node));
-        let preferred =
-            |node: NodeId| up_to_date(node) && !avoid.contains(&node) && !stuck_lately.contains(&(partition, node));
+        let preferred = |node: NodeId| {
+            let has_drawback = avoid.contains(&node) || stuck_lately.contains(&(partition, node));
+            up_to_date(node) && !has_drawback && !catching_up.contains(&node)
+        };
         let replicas = &configuration.replicas;
         let chosen = if !cluster_state::can_serve(configuration, usable) {
             None

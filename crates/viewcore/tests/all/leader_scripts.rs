@@ -315,18 +315,19 @@ impl goldenscript::Runner for World {
                 let refused = args.next_pos().ok_or("refused or open")? == "refused";
                 self.step(Event::Probed { node, refused }, &mut out);
             }
-            // serve [behind=N/N] [filled=yes]: every living primary of an activated partition reports that it serves,
+            // serve [only=PARTITION] [behind=N/N] [filled=yes]: every living primary of an activated partition reports that it serves,
             // which followers are behind, and whether the learner has caught up.
             "serve" => {
                 let behind = list(args.take_key("behind").unwrap_or_default())?;
                 let filled = args.take_key("filled").is_some();
+                let only: Option<u32> = args.take_key("only").map(str::parse).transpose()?;
                 args.reject_next()?;
                 let all: Vec<_> = self.state.configurations().map(|(p, c)| (p, c.clone())).collect();
                 for (partition, configuration) in all {
                     let Some(primary) = configuration.primary().filter(|node| self.state.is_alive(*node)) else {
                         continue;
                     };
-                    if !configuration.is_activated() {
+                    if !configuration.is_activated() || only.is_some_and(|only| only != partition.0) {
                         continue;
                     }
                     let filled = configuration.learner.filter(|_| filled);
@@ -526,4 +527,11 @@ fn cut_off_witnesses() {
 #[test]
 fn overdue() {
     run("overdue");
+}
+
+/// P109 (refills), P55 (slow disks). Guards against a node that leads while it is catching up, against handovers that cost clients
+/// seconds, and against a cluster that stays uneven because its disks are always slow.
+#[test]
+fn handovers() {
+    run("handovers");
 }
