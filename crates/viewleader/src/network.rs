@@ -15,6 +15,8 @@ use wire::Connector;
 /// How soon a broken connection is noticed. Members depend on that for elections.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// P108 (long outages): how often one of the members that stay away is dialled.
+const REDIAL_GAP: Duration = Duration::from_millis(250);
 /// Log entries between two snapshots. In a large cluster, one change of the view takes hundreds of kilobytes in the log.
 const SNAPSHOT_INTERVAL: u64 = 1000;
 
@@ -74,14 +76,27 @@ pub trait Network: Send + Sync + 'static {
 }
 
 /// The network of the machine that this process runs on.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct HostNetwork {
-    pub connector: Connector,
+    connector: Connector,
+    to_members: Connector,
+}
+
+impl HostNetwork {
+    pub fn new(connector: Connector) -> HostNetwork {
+        HostNetwork { to_members: connector.expecting_viewleader().redialling_every(REDIAL_GAP), connector }
+    }
+}
+
+impl Default for HostNetwork {
+    fn default() -> HostNetwork {
+        HostNetwork::new(Connector::default())
+    }
 }
 
 impl Network for HostNetwork {
     fn channel(&self, address: &str) -> Result<Channel, String> {
-        Ok(self.connector.expecting_viewleader().connect_lazy(&endpoint(address)?))
+        Ok(self.to_members.connect_lazy(&endpoint(address)?))
     }
 
     fn node_channel(&self, address: &str) -> Result<Channel, String> {

@@ -90,7 +90,7 @@ pub async fn run(config: Config, mut shutdown: Shutdown) -> Result<(), Error> {
 pub async fn run_on(listeners: Listeners, config: Config, shutdown: Shutdown) -> Result<(), Error> {
     let (credentials, audit) = (config.environment.credentials.clone(), AuditLog::in_directory(&config.data_dir));
     let incoming = connections::accept_grpc(listeners.grpc, credentials, audit.clone());
-    let network = HostNetwork { connector: config.environment.connector() };
+    let network = HostNetwork::new(config.environment.connector());
     let serve = |group: &Group, service, stopping| serve_grpc(incoming, group, service, stopping);
     run_member(Arc::new(network), Box::new(serve), listeners.http, audit, config, shutdown).await
 }

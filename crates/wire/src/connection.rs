@@ -107,6 +107,11 @@ pub fn is_refused(error: &(dyn Error + 'static)) -> bool {
     io_kind(error) == Some(io::ErrorKind::ConnectionRefused)
 }
 
+/// Whether the name server, the machine or its server has not answered in time. It may only be slow, or far away.
+pub fn is_timed_out(error: &(dyn Error + 'static)) -> bool {
+    io_kind(error) == Some(io::ErrorKind::TimedOut)
+}
+
 /// Whether this side did not trust the server.
 pub fn is_untrusted(error: &(dyn Error + 'static)) -> bool {
     io_kind(error) == Some(io::ErrorKind::PermissionDenied)

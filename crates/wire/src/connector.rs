@@ -7,14 +7,17 @@
 
 use crate::link::Link;
 use crate::meter::Meter;
-use crate::names::{Names, look_up};
+pub use crate::names::TellAddresses;
+use crate::names::{Names, ask_system};
+use crate::redials::Redials;
 use crate::routes::Routes;
+use crate::targets::{Targets, Tried};
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use std::fmt::Debug;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tls::{Credentials, Expected, Identity, Stream};
@@ -31,10 +34,26 @@ pub trait Dial: Debug + Send + Sync {
     /// A connection to `HOST:PORT` on which nothing was said yet.
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Link>>;
 
+    /// Begins to look up a host's addresses, and returns before it tells them.
+    ///
+    /// # Errors
+    /// If the look-up can't begin.
+    fn look_up(&self, host: &str, tell: TellAddresses) -> io::Result<()> {
+        ask_system(host, tell)
+    }
+
     /// What a time limit for a few round trips has to be on this network, if `limit` is enough for a near server.
     fn stretch(&self, limit: Duration) -> Duration {
         limit
     }
+}
+
+/// The outcome of [`Connector::dial_within`].
+#[derive(Debug)]
+pub struct Dialled {
+    pub link: io::Result<Link>,
+    /// How long the machine took to accept or to refuse. That includes neither the look-up, nor the wait for other addresses.
+    pub round_trip: Option<Duration>,
 }
 
 /// How a process connects to others. Clones share the credentials.
@@ -47,35 +66,31 @@ pub struct Connector {
     /// `None`: all connections are direct.
     routes: Option<Routes>,
     dial: Option<Arc<dyn Dial>>,
-    names: Option<Arc<Names>>,
+    /// Its connections outlast a change of the routes.
+    is_lasting: bool,
+    /// `None`: those of the whole process.
+    names: Option<Names>,
+    redials: Option<Arc<Mutex<Redials>>>,
     meter: Option<Meter>,
 }
 
 impl Connector {
     pub fn new(local_address: Option<IpAddr>, credentials: Credentials) -> Connector {
-        Connector {
-            local_address,
-            credentials,
-            expected: Expected::Server,
-            routes: None,
-            dial: None,
-            names: None,
-            meter: None,
-        }
+        Connector { local_address, credentials, expected: Expected::Server, ..Connector::default() }
     }
 
     /// Gets its connections from `dial`.
     #[doc(hidden)]
     #[must_use]
     pub fn dialing(&self, dial: Arc<dyn Dial>) -> Connector {
-        Connector { dial: Some(dial), ..self.clone() }
+        Connector { dial: Some(dial), ..self.with_own_names() }
     }
 
     /// Shares no table of host names with the rest of the process. A forked child may have inherited that one locked.
     #[doc(hidden)]
     #[must_use]
     pub fn with_own_names(&self) -> Connector {
-        Connector { names: Some(Names::of_system()), ..self.clone() }
+        Connector { names: Some(Names::default()), ..self.clone() }
     }
 
     /// Counts what arrives on its connections.
@@ -89,6 +104,18 @@ impl Connector {
     #[must_use]
     pub fn following(&self, routes: Routes) -> Connector {
         Connector { routes: Some(routes), ..self.clone() }
+    }
+
+    /// Its connections go on when the routes change, because their owner replaces them.
+    #[must_use]
+    pub fn lasting(&self) -> Connector {
+        Connector { is_lasting: true, ..self.clone() }
+    }
+
+    /// P108 (long outages): it dials only one of the servers that stay away in each `gap`.
+    #[must_use]
+    pub fn redialling_every(&self, gap: Duration) -> Connector {
+        Connector { redials: Some(Arc::new(Redials::new(gap, Vec::new()).into())), ..self.clone() }
     }
 
     /// Connects only to the holder of this identity. Without encryption, that can't be checked.
@@ -121,7 +148,15 @@ impl Connector {
     /// # Errors
     /// If the server can't be reached, or shows the wrong certificate.
     pub async fn stream(&self, address: &str) -> io::Result<Stream<Link>> {
-        self.encrypt(self.dial(address).await?, address).await
+        let redials = || Some(self.redials.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner));
+        redials().map_or(Ok(()), |mut redials| redials.admit(address))?;
+        let stream = async { self.encrypt(self.dial(address).await?, address).await }.await;
+        match (redials(), &stream) {
+            (Some(mut redials), Ok(_)) => redials.answered(address),
+            (Some(mut redials), Err(error)) => redials.failed(address, error),
+            (None, _) => {}
+        }
+        stream
     }
 
     /// Encrypts a connection that [`Connector::dial`] has opened to `address`, if this process has credentials.
@@ -148,53 +183,67 @@ impl Connector {
     /// # Errors
     /// If the server can't be reached.
     pub async fn dial(&self, address: &str) -> io::Result<Link> {
+        let directly = async { self.dial_within(address, CONNECTION_MAX).await.link };
         let link = match (&self.dial, &self.routes) {
             (Some(dial), _) => dial.dial(address).await?,
-            (None, Some(routes)) => Link::routed(routes, address, self.dial_directly(address)).await?,
-            (None, None) => Link::direct(self.dial_directly(address).await?),
+            (None, Some(routes)) => Link::routed(routes, address, directly).await?,
+            (None, None) => directly.await?,
         };
-        Ok(link.metered(self.meter.clone()))
+        Ok(if self.is_lasting { link.lasting() } else { link }.metered(self.meter.clone()))
     }
 
-    /// As [`Connector::dial`], but it follows no [`Routes`], and gives each machine this long to answer.
-    ///
-    /// # Errors
-    /// If the server can't be reached.
+    /// As [`Connector::dial`], but it follows no [`Routes`], and gives each address of the name this long to answer.
     #[doc(hidden)]
-    pub async fn dial_within(&self, address: &str, limit: Duration) -> io::Result<Link> {
-        match &self.dial {
-            Some(dial) => within(limit, "connection", dial.dial(address)).await,
-            None => self.open_socket(address, limit).await.map(Link::direct),
-        }
-    }
-
-    /// As [`Connector::dial`], but never through a relay.
-    ///
-    /// # Errors
-    /// If the server can't be reached.
-    pub async fn dial_directly(&self, address: &str) -> io::Result<TcpStream> {
-        self.open_socket(address, CONNECTION_MAX).await
-    }
-
-    async fn open_socket(&self, address: &str, limit: Duration) -> io::Result<TcpStream> {
-        let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-        for target in look_up(self.names.as_ref(), address).await? {
-            match within(limit, "connection", self.dial_one(target)).await {
-                Ok(stream) => {
-                    stream.set_nodelay(true)?;
-                    return Ok(stream);
-                }
-                Err(error) => failure = error,
+    pub fn dial_within<'a>(&'a self, address: &'a str, limit: Duration) -> BoxFuture<'a, Dialled> {
+        Box::pin(async move {
+            let failed = |error| Dialled { link: Err(error), round_trip: None };
+            let targets = match self.look_up(address).await {
+                Ok(targets) => targets,
+                Err(error) => return failed(error),
+            };
+            let tried = targets.race(|target| within(limit, "connection", self.dial_one(target))).await;
+            let Some(Tried { target, took, outcome }) = tried else {
+                return failed(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
+            };
+            match &outcome {
+                Ok(_) => self.names().prove(address, target.ip()),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
+                Err(_) => return Dialled { link: outcome, round_trip: None },
             }
-        }
-        Err(failure)
+            Dialled { link: outcome, round_trip: Some(took) }
+        })
     }
 
-    async fn dial_one(&self, target: SocketAddr) -> io::Result<TcpStream> {
-        let Some(local_address) = self.local_address else { return TcpStream::connect(target).await };
-        let socket = if target.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.bind(SocketAddr::new(local_address, 0))?;
-        socket.connect(target).await
+    /// Waits for the look-up of a name, however long it takes. The next connection reports its failure, if any.
+    #[doc(hidden)]
+    pub async fn await_name(&self, address: &str) {
+        while self.look_up(address).await.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {}
+    }
+
+    fn names(&self) -> &Names {
+        self.names.as_ref().unwrap_or_else(|| Names::of_process())
+    }
+
+    async fn look_up(&self, address: &str) -> io::Result<Targets> {
+        let ask = |host: &str, tell| match &self.dial {
+            Some(dial) => dial.look_up(host, tell),
+            None => ask_system(host, tell),
+        };
+        self.names().look_up(address, ask).await
+    }
+
+    async fn dial_one(&self, target: SocketAddr) -> io::Result<Link> {
+        let stream = match (&self.dial, self.local_address) {
+            (Some(dial), _) => return dial.dial(&target.to_string()).await,
+            (None, None) => TcpStream::connect(target).await?,
+            (None, Some(local_address)) => {
+                let socket = if target.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+                socket.bind(SocketAddr::new(local_address, 0))?;
+                socket.connect(target).await?
+            }
+        };
+        stream.set_nodelay(true)?;
+        Ok(Link::direct(stream))
     }
 }
 

@@ -9,6 +9,7 @@
 //! - [`connection`]: settings of connections between processes, and readable errors
 //! - [`timing`]: timeouts that two programs must agree on
 //! - [`Backoff`]: growing pauses between the attempts of a retry loop
+//! - [`redials`]: long pauses between the attempts to reach a server that stays away
 //! - [`connector`]: opens connections, encrypted where the cluster demands it
 //! - [`routes`], [`tunnel`] and [`Link`]: connections that go through another server
 //! - [`Meter`]: tells a slow connection from a silent one
@@ -46,11 +47,13 @@ pub mod old_servers;
 pub mod operations;
 pub mod pinger;
 pub mod ranges;
+pub mod redials;
 pub mod requests;
 pub mod restore_locks;
 pub mod retries;
 pub mod routes;
 pub mod sender;
+mod targets;
 pub mod timing;
 pub mod transactions;
 pub mod tunnel;

@@ -54,6 +54,11 @@ impl Link {
         Link { meter, ..self }
     }
 
+    /// It goes on when the way to its server changes.
+    pub(crate) fn lasting(self) -> Link {
+        Link { rerouted: None, ..self }
+    }
+
     /// Where the name has led, if this is a socket.
     pub fn peer_address(&self) -> Option<SocketAddr> {
         if let Either::Left(stream) = &self.io { stream.peer_addr().ok() } else { None }
@@ -63,13 +68,13 @@ impl Link {
     pub(crate) async fn routed(
         routes: &Routes,
         address: &str,
-        direct: impl Future<Output = io::Result<TcpStream>>,
+        direct: impl Future<Output = io::Result<Link>>,
     ) -> io::Result<Link> {
         let (relay, mut rerouted) = routes.begin(address);
         let (unanswered, answered) = oneshot::channel();
         tokio::spawn(suspect_until(answered, routes.clone(), address.to_owned()));
         let opening = async {
-            let Some(relay) = relay else { return direct.await.map(Either::Left) };
+            let Some(relay) = relay else { return direct.await.map(|link| link.io) };
             let tunnel = timeout(TUNNEL_MAX, tunnel::open(relay, address).boxed()).await??;
             Ok(Link::over(tunnel).io)
         };

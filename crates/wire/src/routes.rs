@@ -81,6 +81,17 @@ impl Routes {
         has_changed
     }
 
+    /// Resolves when the way to `target` is another than this one, which is a relay's address or `None`.
+    pub async fn changed_from(&self, target: &str, way: Option<&str>) {
+        loop {
+            let (relay, rerouted) = self.begin(target);
+            if relay.as_ref().map(|relay| relay.address.as_str()) != way {
+                return;
+            }
+            let _always_fails = rerouted.await;
+        }
+    }
+
     /// The way for a new connection, and a receiver that fails when the way changes.
     pub(crate) fn begin(&self, target: &str) -> (Option<Relay>, oneshot::Receiver<()>) {
         let (sender, rerouted) = oneshot::channel();

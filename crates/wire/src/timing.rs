@@ -8,7 +8,7 @@ pub const fn fits(times: u128, short: Duration, long: Duration) -> bool {
     times * short.as_millis() < long.as_millis()
 }
 
-/// A storage node ends its session if the viewleader is silent for this long.
+/// A storage node looks for another session if the viewleader is silent for this long.
 pub const SESSION_SILENCE_MAX: Duration = Duration::from_millis(350);
 /// The same on a machine that was slow lately.
 pub const PATIENT_SESSION_SILENCE_MAX: Duration = Duration::from_millis(1000);

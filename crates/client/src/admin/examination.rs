@@ -32,6 +32,7 @@ impl Leaders {
         let not_done = |code, message| Error::NotDone { code, message };
         let asking = async {
             let endpoint = endpoint(address).map_err(Error::Usage)?;
+            self.ways().base().await_name(address).await;
             let channel = self.relaying_connector().connect(&endpoint).await;
             let channel = channel.map_err(|error| not_done(ErrorCode::Unavailable, root_cause(&error)))?;
             let mut client = DiagnosisClient::new(channel);

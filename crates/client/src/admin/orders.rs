@@ -68,7 +68,7 @@ impl Leaders {
                 Err(CallFailure::Failed(why)) => {
                     return Err(Error::ViewleaderUnavailable { addresses: self.addresses(), why });
                 }
-                Err(CallFailure::Unreachable(why) | CallFailure::Untrusted(why)) => {
+                Err(CallFailure::Unreachable(why) | CallFailure::Silent(why) | CallFailure::Untrusted(why)) => {
                     return Err(Error::NoViewleader { addresses: self.addresses(), why });
                 }
                 Err(CallFailure::NotAServer) => return Err(Error::NotAServer { address: self.addresses() }),

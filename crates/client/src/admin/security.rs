@@ -100,11 +100,13 @@ impl Leaders {
     }
 
     async fn renew_until(&self, generation: u64) -> Result<(), String> {
+        self.reach().await;
         wire::credentials::renew(&self.relaying_connector(), self.sender(), &self.viewleaders(), generation).await
     }
 
     /// The first viewleader that answers decides.
     async fn secure(&self, order: Order) -> Result<v1::SecureReply, Error> {
+        self.reach().await;
         self.identify().await?;
         let (mut message, mut may_be_done) = (String::new(), false);
         for address in self.viewleaders() {

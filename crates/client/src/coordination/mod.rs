@@ -12,6 +12,7 @@ mod boot_clock;
 mod claims;
 mod grants;
 mod leader_connection;
+mod leader_search;
 mod leases;
 mod locks;
 mod open_requests;

@@ -8,7 +8,7 @@ use crate::keys::request_clock::RequestClock;
 use crate::keys::retry::{NO_MAP, RetriedRequest, TIMEOUT_MAX};
 use crate::keys::time_limit::TimeLimit;
 use crate::keys::turns::Turns;
-use crate::transport::leaders::Leaders;
+use crate::transport::leaders::{DEFAULT_TIMEOUT, Leaders};
 use crate::transport::node_streams::NodeStreams;
 use crate::transport::view_cache::ViewCache;
 use crate::transport::watch_streams::WatchStreams;
@@ -32,7 +32,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Options { timeout: Duration::from_secs(10) }
+        Options { timeout: DEFAULT_TIMEOUT }
     }
 }
 

@@ -2,7 +2,6 @@
 
 use crate::error::Error;
 use crate::transport::leaders::Leaders;
-use crate::transport::ways::ROUND_TRIP_MAX;
 use std::time::Duration;
 use tls::Identity;
 use tokio::time::Instant;
@@ -23,14 +22,15 @@ pub(super) async fn first_view(leaders: &Leaders, timeout: Duration) -> Result<V
     let why = format!("no answer within {} s", timeout.as_secs_f64());
     let mut error = Error::NoViewleader { addresses: leaders.addresses(), why };
     loop {
-        let left = timeout.saturating_sub(started.elapsed());
-        match tokio::time::timeout(left, leaders.view()).await {
+        let (left, silences) = (timeout.saturating_sub(started.elapsed()), leaders.servers().contact().silences());
+        match tokio::time::timeout(left, leaders.try_view()).await {
             Ok(Ok(view)) => return Ok(view),
             Ok(Err(newer)) => error = newer,
             // An attempt that the timeout cuts short says less than the one before it.
             Err(_) => {}
         }
-        if started.elapsed() + RETRY_PAUSE >= patience_for(&error, leaders, timeout) {
+        let has_met_silence = leaders.servers().contact().silences() > silences;
+        if started.elapsed() + RETRY_PAUSE >= patience_for(&error, has_met_silence, timeout) {
             return Err(error);
         }
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -38,14 +38,11 @@ pub(super) async fn first_view(leaders: &Leaders, timeout: Duration) -> Result<V
 }
 
 /// How long, from the first attempt on, the client waits for this error to go away.
-fn patience_for(error: &Error, leaders: &Leaders, timeout: Duration) -> Duration {
-    let ways = leaders.ways();
+fn patience_for(error: &Error, has_met_silence: bool, timeout: Duration) -> Duration {
     match error {
         Error::ViewleaderUnavailable { .. } => timeout,
-        // The servers may be so far away that the first attempts only measure the distance.
-        Error::NoViewleader { .. } if ways.has_met_silence() => {
-            timeout.min(ways.stretch(SERVER_START_MAX + ROUND_TRIP_MAX))
-        }
+        // P106 (names): the first attempts may only look up the names, and measure the distance.
+        Error::NoViewleader { .. } if has_met_silence => timeout,
         Error::NoViewleader { .. } => timeout.min(SERVER_START_MAX),
         _ => Duration::ZERO,
     }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::transport::Channel;
 use types::access::Sender;
 use types::{ClusterId, ErrorCode};
-use wire::connection::{is_untrusted, root_cause, status_text};
+use wire::connection::{is_timed_out, is_untrusted, root_cause, status_text};
 use wire::convert::cluster_from_wire;
 use wire::foreign_servers::{self, Majority};
 use wire::sender::signed;
@@ -29,6 +29,8 @@ const GATHER_TIME: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) enum CallFailure {
     Unreachable(String),
+    /// A time limit has passed. The server may only be far away.
+    Silent(String),
     /// Something else listens at the address.
     NotAServer,
     /// The server said why.
@@ -52,6 +54,7 @@ impl From<&tonic::Status> for CallFailure {
             _ if status.code() == tonic::Code::PermissionDenied => CallFailure::Denied(status_text(status)),
             Some(source) if is_untrusted(source) => CallFailure::Untrusted(root_cause(source)),
             Some(source) if wire::connection::speaks_another_protocol(source) => CallFailure::NotAServer,
+            Some(source) if is_timed_out(source) => CallFailure::Silent(root_cause(source)),
             Some(source) => CallFailure::Unreachable(root_cause(source)),
             // The answer has no gRPC headers: it comes from another HTTP server.
             None if status.code() == tonic::Code::Unknown => CallFailure::NotAServer,
@@ -178,8 +181,14 @@ pub(crate) async fn in_time<T>(
     servers: &ServerList,
     answer: impl Future<Output = Result<T, CallFailure>>,
 ) -> Result<T, CallFailure> {
-    let too_late = || Err(CallFailure::Unreachable("no answer in time".to_owned()));
-    servers.in_time(Box::pin(answer)).await.unwrap_or_else(too_late)
+    let too_late = || Err(CallFailure::Silent("no answer in time".to_owned()));
+    let outcome = servers.in_time(Box::pin(answer)).await.unwrap_or_else(too_late);
+    match &outcome {
+        Ok(_) => servers.contact().note_answer(),
+        Err(CallFailure::Silent(_)) => servers.contact().note_silence(),
+        Err(_) => {}
+    }
+    outcome
 }
 
 /// One error for the failures of all servers: the one that helps most. What storage nodes say counts only if no
@@ -212,9 +221,10 @@ fn common_error(servers: &ServerList, failures: &[(usize, CallFailure)]) -> Erro
     }
     // A server that answers says more than one that is down.
     let unreachable = untrusted.first().map(|why| (*why).clone()).or_else(|| {
-        failures
-            .iter()
-            .find_map(|(_, why)| if let CallFailure::Unreachable(why) = why { Some(why.clone()) } else { None })
+        failures.iter().find_map(|(_, why)| match why {
+            CallFailure::Unreachable(why) | CallFailure::Silent(why) => Some(why.clone()),
+            _ => None,
+        })
     });
     Error::NoViewleader { addresses, why: unreachable.unwrap_or_default() }
 }

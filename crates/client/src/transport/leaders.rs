@@ -24,6 +24,8 @@ use wire::sender::signed;
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 
+/// Of a request, and of the first contact.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most clients of locks and leases have ended by then, and need no other addresses.
 const FOLLOW_AFTER: Duration = Duration::from_secs(1);
 const FOLLOW_EVERY: Duration = Duration::from_secs(10);
@@ -36,6 +38,8 @@ const FOLLOW_EVERY: Duration = Duration::from_secs(10);
 pub struct Leaders {
     inner: Arc<Inner>,
     sender: Sender,
+    /// For the first contact.
+    timeout: Duration,
 }
 
 #[derive(Debug)]
@@ -78,7 +82,7 @@ impl Leaders {
             cluster: OnceLock::new(),
             cache: OnceLock::new(),
         };
-        Ok(Leaders { inner: Arc::new(inner), sender: Sender::Unnamed })
+        Ok(Leaders { inner: Arc::new(inner), sender: Sender::Unnamed, timeout: DEFAULT_TIMEOUT })
     }
 
     /// Tells with each call whose it is. Clients that are created from this value do the same.
@@ -86,6 +90,12 @@ impl Leaders {
     pub fn on_behalf_of(self, sender: Sender) -> Leaders {
         self.ways().set_sender(&sender);
         Leaders { sender, ..self }
+    }
+
+    /// How long calls keep trying while no server has answered yet, because the cluster may be far away. The default is 10 s.
+    #[must_use]
+    pub fn reached_within(self, timeout: Duration) -> Leaders {
+        Leaders { timeout, ..self }
     }
 
     pub(crate) fn sender(&self) -> &Sender {
@@ -181,6 +191,18 @@ impl Leaders {
     /// # Errors
     /// [`Error::NoViewleader`], [`Error::NotAServer`], [`Error::ViewleaderUnavailable`].
     pub async fn view(&self) -> Result<View, Error> {
+        self.servers().contact().insist(self.timeout, || Box::pin(self.try_view())).await
+    }
+
+    /// Makes the first contact, before calls that have only one attempt at each server. They report what fails.
+    pub(crate) async fn reach(&self) {
+        if !self.servers().contact().is_made() {
+            let _reported_later = self.view().await;
+        }
+    }
+
+    /// One attempt of [`Leaders::view`].
+    pub(crate) async fn try_view(&self) -> Result<View, Error> {
         let view = match self.view_newer_than(None, Epoch(0)).await {
             Ok(Some(view)) => view,
             Ok(None) => {
@@ -299,12 +321,19 @@ impl Leaders {
     where
         F: Future<Output = Result<T, CallFailure>>,
     {
+        self.servers().contact().insist(self.timeout, || Box::pin(self.try_viewleaders(&call))).await
+    }
+
+    async fn try_viewleaders<T, F>(&self, call: impl Fn(LeadersClient<Channel>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, CallFailure>>,
+    {
         let mut servers = self.servers();
         let mut answer = match self.identify().await {
             Ok(()) => first_answer(&servers, self.inner.preferred.load(Ordering::Relaxed), &call).await,
             Err(error) => Err(error),
         };
-        if answer.is_err() && self.view().await.is_ok() {
+        if answer.is_err() && self.try_view().await.is_ok() {
             let known_before = std::mem::replace(&mut servers, self.servers());
             if !servers.has_same_viewleaders(&known_before) {
                 answer = first_answer(&servers, 0, &call).await;

@@ -5,6 +5,7 @@ mod address_cache;
 mod batch_pacer;
 mod batch_size;
 pub(crate) mod distance;
+mod first_contact;
 pub(crate) mod hedged_call;
 pub(crate) mod leaders;
 pub(crate) mod node_stream;

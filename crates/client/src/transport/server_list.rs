@@ -1,5 +1,6 @@
 //! The servers that a client knows, by what they can do.
 
+use crate::transport::first_contact::FirstContact;
 use crate::transport::ways::{Line, Ways, endpoint};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +38,7 @@ impl Server {
 #[derive(Clone, Debug)]
 pub(crate) struct ServerList {
     ways: Arc<Ways>,
+    contact: Arc<FirstContact>,
     /// Shared by the connections to all these servers.
     line: Line,
     connector: Connector,
@@ -62,11 +64,16 @@ impl ServerList {
         }
         let all = given.clone();
         let (learned, storage_nodes, given_storage_nodes) = (Vec::new(), Vec::new(), Vec::new());
-        Ok(ServerList { ways, line, connector, given, learned, storage_nodes, given_storage_nodes, all })
+        let contact = Arc::default();
+        Ok(ServerList { ways, contact, line, connector, given, learned, storage_nodes, given_storage_nodes, all })
     }
 
     pub(crate) fn ways(&self) -> &Arc<Ways> {
         &self.ways
+    }
+
+    pub(crate) fn contact(&self) -> &FirstContact {
+        &self.contact
     }
 
     /// It takes the client's ways.

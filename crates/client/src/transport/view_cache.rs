@@ -121,6 +121,7 @@ impl ViewCache {
         self.nodes.set_cluster(view.cluster);
         self.nodes.heard_of(view.epoch.0);
         self.leaders.learn_from(&view);
+        self.leaders.ways().expect_returns();
         let routes = Arc::new(Routes::new(view, &self.nodes));
         self.routes.send_replace(routes.clone());
         // Requests that are sent from here on use the new routes.

@@ -93,7 +93,7 @@ impl RelayService {
     async fn connect(&self, passenger: Passenger, inbound: &mut Streaming<v1::TunnelPiece>) -> Result<Link, Status> {
         let target = inbound.message().await?.unwrap_or_default().target;
         self.check_target(passenger, &target)?;
-        let link = self.connector.dial_within(&target, CONNECTION_MAX).await;
+        let link = self.connector.dial_within(&target, CONNECTION_MAX).await.link;
         let link = link.map_err(|error| unreachable(&target, &root_cause(&error)))?;
         // Not the name, which might lead to another machine the second time.
         let address = link.peer_address().map_or_else(|| target.clone(), |address| address.to_string());

@@ -25,6 +25,10 @@ impl Admin {
         Ok(Admin { leaders: globals.leaders(flags)?, timeout: globals.timeout })
     }
 
+    pub(crate) fn leaders(&self) -> &Leaders {
+        &self.leaders
+    }
+
     /// The fingerprint by which others recognise an encrypted cluster.
     pub(crate) fn authority(&self) -> Option<[u8; 32]> {
         self.leaders.connector().credentials.authority()

@@ -124,7 +124,7 @@ impl GlobalFlags {
         let token = token.map(|token| Token::parse(&token)).transpose();
         let token = token.map_err(|why| Failure::usage(format!("the token of the context: {why}")))?;
         let connector = self.connector(&leaders, token.as_ref(), identity_dir)?;
-        let leaders = Leaders::through(connector, &leaders).map_err(to_failure)?;
+        let leaders = Leaders::through(connector, &leaders).map_err(to_failure)?.reached_within(self.timeout);
         let leaders = leaders.on_behalf_of(token.map_or(Sender::Unnamed, Sender::Token));
         Ok(match cache_directory() {
             Some(directory) => leaders.remember_in(&directory),
@@ -185,6 +185,7 @@ impl GlobalFlags {
             .is_some_and(|certificate| (certificate.renew_at_s()..certificate.expires_s).contains(&now_s()));
         if is_due {
             let leaders = Leaders::through(Connector::new(None, credentials), addresses).map_err(to_failure)?;
+            let leaders = leaders.reached_within(self.timeout);
             leaders.renew_credentials().await.map_err(to_failure)?;
             if let Some(file) = leaders.connector().credentials.to_file() {
                 directory.replace(Holder::User, file).await?;

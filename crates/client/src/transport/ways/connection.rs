@@ -1,4 +1,5 @@
-//! An open connection of a client. It ends when its server is silent, or is reached another way.
+//! An open connection of a client. It ends when its server is silent, or is reached another way, unless its owner
+//! [keeps](Line::that_is_kept) it.
 
 use super::table::{Table, note};
 use futures::FutureExt;
@@ -20,12 +21,19 @@ pub(crate) struct Line {
     is_relayed: Arc<AtomicBool>,
     /// With it, a tunnel is not closed when the direct way works again. Its owner is told instead.
     superseded: Option<Arc<Notify>>,
+    is_kept: bool,
 }
 
 impl Line {
     /// For a connection whose requests must get their answers, or their outcome would be unknown.
     pub(crate) fn that_drains() -> Line {
         Line { superseded: Some(Arc::default()), ..Line::default() }
+    }
+
+    /// P107 (replacements): once the server has answered, neither its silence nor a new way ends the connection. Its owner
+    /// notices a silence sooner, and uses the connection until another one works.
+    pub(crate) fn that_is_kept() -> Line {
+        Line { is_kept: true, ..Line::that_drains() }
     }
 
     pub(crate) fn is_relayed(&self) -> bool {
@@ -67,10 +75,17 @@ impl Watched {
         let unanswered = relay.is_none().then(|| (table.clone(), address.to_owned()));
         let watched = Watched { link, meters: [meter.clone(), line.meter.clone()], is_full: false, unanswered, end };
         let replaced = replaced(table.subscribe(), address.to_owned(), relay, line.clone());
+        let is_kept = line.is_kept;
+        let silent = async move {
+            meter.silent_for(silence_max).await;
+            if is_kept && meter.bytes() > 0 {
+                std::future::pending::<()>().await;
+            }
+        };
         tokio::spawn(async move {
             let why = tokio::select! {
                 () = tell.closed() => return,
-                () = meter.silent_for(silence_max) => io::Error::new(io::ErrorKind::TimedOut, "the server is silent"),
+                () = silent => io::Error::new(io::ErrorKind::TimedOut, "the server is silent"),
                 () = replaced => io::Error::new(io::ErrorKind::ConnectionAborted, "the server is reached another way now"),
             };
             let _ended_already = tell.send(why);
@@ -106,7 +121,8 @@ fn replaced(
     let since = tables.borrow().changes;
     async move {
         let is_direct = |table: &Table| Some(table.replacement(&address, relay.as_deref(), since)?.is_none());
-        let is_direct = tables.wait_for(|table| is_direct(table).is_some()).await.map(|table| is_direct(&table));
+        let matters = |table: &Table| is_direct(table).is_some_and(|is_direct| is_direct || !line.is_kept);
+        let is_direct = tables.wait_for(matters).await.map(|table| is_direct(&table));
         match (is_direct, line.superseded) {
             (Ok(Some(true)), Some(superseded)) => superseded.notify_one(),
             (Ok(_), _) => return,
@@ -127,7 +143,11 @@ impl AsyncRead for Watched {
         let bytes = into.filled().len() - before;
         self.meters.iter().for_each(|meter| meter.count(bytes));
         if let Some((table, address)) = self.unanswered.take() {
-            note(&table, |table| if bytes > 0 { table.answered(&address) } else { table.was_mute(&address) });
+            note(&table, |table| match &outcome {
+                Ok(()) if bytes > 0 => table.answered(&address),
+                Ok(()) => table.was_mute(&address, &io::Error::other("the other side has closed the connection")),
+                Err(error) => table.was_mute(&address, error),
+            });
         }
         Poll::Ready(outcome)
     }

@@ -25,7 +25,7 @@ use tonic::transport::Endpoint;
 use types::ClusterId;
 use types::access::Sender;
 use wire::connection::{PATIENT_KEEP_ALIVE_TIMEOUT, SILENCE_MAX, root_cause, status_text};
-use wire::connector::{CONNECTION_MAX, Dial};
+use wire::connector::{CONNECTION_MAX, Dial, Dialled};
 use wire::foreign_servers::for_cluster;
 use wire::sender::signed;
 use wire::v1::relay_client::RelayClient;
@@ -34,7 +34,7 @@ use wire::{Backoff, Connector, Link, tunnel, v1};
 /// The round trips for which a stretched limit has room: for TCP, TLS, HTTP/2, and a call.
 const ROUND_TRIPS: u32 = 4;
 /// The longest round trip that the client can measure, and so adapt to.
-pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_secs(3);
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(3);
 /// For reaching the relay, and for the relay to reach the server.
 const TUNNEL_MAX: Duration = Duration::from_secs(3);
 /// The pauses between attempts to return to a direct way.
@@ -83,9 +83,9 @@ impl Ways {
         limit + Duration::from_millis((ROUND_TRIPS * self.table.borrow().round_trip).as_millis() as u64)
     }
 
-    /// Whether a server was silent when this client connected. It may only be far away.
-    pub(crate) fn has_met_silence(&self) -> bool {
-        self.table.borrow().has_met_silence
+    /// P108 (long outages): the view has changed, so servers that were away may be back.
+    pub(crate) fn expect_returns(&self) {
+        self.note(|table| table.redials.hurry());
     }
 
     /// Relays let only users of their cluster through.
@@ -160,15 +160,16 @@ impl Ways {
     }
 
     async fn directly(self: &Arc<Ways>, address: &str) -> io::Result<Link> {
+        self.note(|table| table.redials.admit(address).err()).map_or(Ok(()), Err)?;
         let outcome = self.measured(address, self.stretch(CONNECTION_MAX)).await;
         if let Err(error) = &outcome {
-            self.note(|table| table.failed(address, Instant::now()));
-            if error.kind() == ErrorKind::TimedOut && self.note(Table::begin_to_measure) {
+            self.note(|table| table.failed(address, error, Instant::now()));
+            if error.kind() == ErrorKind::TimedOut && self.note(|table| table.begin_to_measure(address)) {
                 // Callers go on to the next server at once. If this one is only far away, their next attempt waits longer.
                 let (ways, address) = (self.clone(), address.to_owned());
                 tokio::spawn(async move {
                     let _only_measures = ways.measured(&address, ROUND_TRIP_MAX).await;
-                    ways.note(|table| table.is_measuring = false);
+                    ways.note(|table| table.measuring.remove(&address));
                 });
             }
         }
@@ -176,10 +177,12 @@ impl Ways {
     }
 
     async fn measured(&self, address: &str, limit: Duration) -> io::Result<Link> {
-        let began = Instant::now();
-        let link = self.base.dial_within(address, limit).await?;
-        self.note(|table| table.connected_in(began.elapsed().min(ROUND_TRIP_MAX)));
-        Ok(link)
+        let Dialled { link, round_trip } = self.base.dial_within(address, limit).await;
+        // A quick refusal may come from a firewall nearby. A slow one shows that the next attempt has to wait for it.
+        if let Some(took) = round_trip.filter(|took| link.is_ok() || *took >= CONNECTION_MAX) {
+            self.note(|table| table.connected_in(took.min(ROUND_TRIP_MAX)));
+        }
+        link
     }
 
     /// Asks a few servers for a tunnel, unless that was done a moment ago.

@@ -1,12 +1,14 @@
 //! What a client has learned about the ways to the servers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::ops::Bound;
 use std::time::Duration;
 use tokio::time::Instant;
 use types::ClusterId;
 use types::access::Sender;
 use wire::Backoff;
+use wire::redials::Redials;
 
 /// The pauses between searches for a relay to one server. It may simply be down.
 const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
@@ -14,10 +16,12 @@ const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duratio
 const ASKED_MAX: usize = 2;
 /// By then, a server that has ended is replaced, and hardly anybody connects to it.
 const FAILOVER_TIME: Duration = Duration::from_secs(1);
+/// P108 (long outages): how often one of the given servers that stay away is dialled, and one of the others.
+const REDIAL_GAP: Duration = Duration::from_millis(500);
 /// Servers come and go while a client runs.
 const SERVERS_MAX: usize = 4096;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Table {
     /// The addresses that the program has given.
     given: Vec<String>,
@@ -32,8 +36,9 @@ pub(super) struct Table {
     /// The quicker of the last two direct connections. A single lost packet makes one of them take a second.
     pub(super) round_trip: Duration,
     last_connection: Option<Duration>,
-    pub(super) is_measuring: bool,
-    pub(super) has_met_silence: bool,
+    /// The servers whose distance is being measured.
+    pub(super) measuring: BTreeSet<String>,
+    pub(super) redials: Redials,
 }
 
 #[derive(Debug, Default)]
@@ -71,7 +76,20 @@ pub(super) fn note<T: Default>(table: &tokio::sync::watch::Sender<Table>, change
 
 impl Table {
     pub(super) fn new(given: &[String]) -> Table {
-        Table { given: given.iter().map(|address| address.trim().to_owned()).collect(), ..Table::default() }
+        let given = Vec::from_iter(given.iter().map(|address| address.trim().to_owned()));
+        Table {
+            redials: Redials::new(REDIAL_GAP, given.clone()),
+            given,
+            servers: BTreeMap::new(),
+            usual_relay: None,
+            changes: 0,
+            searches: 0,
+            is_returning: false,
+            caller: Default::default(),
+            round_trip: Duration::ZERO,
+            last_connection: None,
+            measuring: BTreeSet::new(),
+        }
     }
 
     fn way(&mut self, address: &str) -> &mut Way {
@@ -124,6 +142,7 @@ impl Table {
 
     /// A direct connection has brought its first byte.
     pub(super) fn answered(&mut self, address: &str) {
+        self.redials.answered(address);
         self.set_relay(address, None);
         let way = self.way(address);
         *way = Way { has_answered: true, changed_at: way.changed_at, ..Way::default() };
@@ -133,14 +152,16 @@ impl Table {
     }
 
     /// No direct connection could be opened.
-    pub(super) fn failed(&mut self, address: &str, now: Instant) {
+    pub(super) fn failed(&mut self, address: &str, error: &io::Error, now: Instant) {
+        self.redials.failed(address, error);
         let way = self.way(address);
         way.failing_since.get_or_insert(now);
         way.is_mute = false;
     }
 
     /// A direct connection has ended without a byte.
-    pub(super) fn was_mute(&mut self, address: &str) {
+    pub(super) fn was_mute(&mut self, address: &str, error: &io::Error) {
+        self.redials.failed(address, error);
         self.way(address).is_mute = true;
     }
 
@@ -214,10 +235,10 @@ impl Table {
         self.servers.get(address).filter(is_hidden).filter(|_| !self.is_given(address))?.refusal.clone()
     }
 
-    /// A connection has timed out. Returns whether the caller should find out how long one takes.
-    pub(super) fn begin_to_measure(&mut self) -> bool {
-        self.has_met_silence = true;
-        !std::mem::replace(&mut self.is_measuring, true)
+    /// A connection has timed out. Returns whether the caller should find out how long one takes. One measurement at a time is
+    /// enough, except at first: a server that is down must not keep the client from learning the distance of the others.
+    pub(super) fn begin_to_measure(&mut self, address: &str) -> bool {
+        (self.last_connection.is_none() || self.measuring.is_empty()) && self.measuring.insert(address.to_owned())
     }
 }
 
@@ -249,7 +270,7 @@ mod tests {
     fn searches_become_rare_and_ask_only_servers_that_answer() {
         let (mut table, began) = (behind_a_door(), Instant::now());
         table.answered("down:1");
-        table.failed("down:1", began);
+        table.failed("down:1", &io::ErrorKind::TimedOut.into(), began);
         let mut asked = Vec::new();
         for now in (0..6000).map(|step| began + step * Duration::from_millis(10)) {
             let relays = table.begin_search("a:1", now);

@@ -25,8 +25,8 @@ pub(crate) const HELP: &str = "Checks whether every server answers, whether all 
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
     let progress = Progress::of_servers();
-    let leaders = globals.leaders(flags)?;
-    let status = Admin::new(globals, flags)?.status().await;
+    let admin = Admin::new(globals, flags)?;
+    let (leaders, status) = (admin.leaders(), admin.status().await);
     let addresses = match &status {
         Ok(status) => of_status(status),
         Err(failure) => {
@@ -38,10 +38,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
             viewleaders.chain(nodes).collect()
         }
     };
-    let examined = addresses.into_iter().map(|(address, name)| examine(globals, &leaders, address, name, &progress));
+    let examined = addresses.into_iter().map(|(address, name)| examine(globals, leaders, address, name, &progress));
     let servers = join_all(examined).await;
     let nodes = status.iter().flat_map(|status| &status.nodes).filter(|node| node.info.alive);
-    let leaders = &leaders;
     let store = async |node: &client::NodeStatus| {
         Some((node.info.id, leaders.compact(&node.info, false, globals.timeout).await.ok()?))
     };
