@@ -100,6 +100,16 @@ impl ViewleaderAddresses {
         }
     }
 
+    pub(super) fn has_hint(&self) -> bool {
+        self.leader_hint.is_some()
+    }
+
+    /// A viewleader that was silent has answered after all.
+    pub(super) fn note_heard(&mut self, address: &str) {
+        self.silent.remove(address);
+        self.slow.remove(address);
+    }
+
     pub(super) fn note_silent(&mut self, address: &str) {
         self.silent.insert(address.to_owned(), Instant::now());
         self.slow.insert(address.to_owned());

@@ -16,6 +16,7 @@ use tonic::Request;
 use types::witnesses::witnesses_of;
 use types::{ClusterId, Duty, Incarnation, NodeId, View};
 use wire::foreign_servers::for_cluster;
+use wire::redials::LONG_OUTAGE;
 use wire::v1::peer_client::PeerClient;
 use wire::{Connector, Meter, connection, v1};
 
@@ -25,6 +26,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 const PROBE_EVERY: Duration = Duration::from_secs(3);
 /// The pause between probes while a node doesn't answer. Earlier probes keep running, because the node may only be busy.
 const HURRIED_PROBE_EVERY: Duration = Duration::from_millis(500);
+/// P108 (long outages): the pause after this many checks without an answer.
+const LONG_PAUSE: Duration = Duration::from_millis(1500);
+const LONG_OUTAGE_CHECKS: u32 = (LONG_OUTAGE.as_millis() / CHECK_EVERY.as_millis()) as u32;
 const PROBE_MAX: Duration = Duration::from_secs(3);
 /// A stream that is silent for this long may be stuck behind a large packet.
 const STREAM_SILENCE_MAX: Duration = Duration::from_millis(300);
@@ -68,7 +72,11 @@ impl PeerStreams {
                 peer.unanswered_checks = peer.unanswered_checks.map(|checks| checks.saturating_add(1));
                 let silence = self.outboxes.get(target.0).and_then(|outbox| outbox.silence());
                 let is_suspect = peer.unanswered_checks.is_some() || silence.is_some_and(|it| it > STREAM_SILENCE_MAX);
-                let pause = if is_suspect { HURRIED_PROBE_EVERY } else { PROBE_EVERY };
+                let pause = match peer.unanswered_checks {
+                    Some(LONG_OUTAGE_CHECKS..) => LONG_PAUSE,
+                    _ if is_suspect => HURRIED_PROBE_EVERY,
+                    _ => PROBE_EVERY,
+                };
                 if peer.last_probe.is_none_or(|last| last.elapsed() >= pause) {
                     (peer.last_probe, peer.unanswered_checks) =
                         (Some(Instant::now()), peer.unanswered_checks.or(Some(0)));

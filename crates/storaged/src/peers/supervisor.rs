@@ -20,15 +20,19 @@ use tls::Identity;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use types::limits::MESSAGE_BYTES_MAX;
 use types::{Incarnation, LogMark, NodeId, View};
 use wire::connection::{PATIENT_KEEP_ALIVE_TIMEOUT, SILENCE_MAX};
+use wire::redials::LONG_OUTAGE;
 use wire::routes::Routes;
 use wire::v1::peer_client::PeerClient;
 use wire::{Backoff, Connector, Meter, connection, v1};
 
 /// The pauses between attempts to dial.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
+/// P108 (long outages): the pause if a peer stays dead, or keeps refusing. News of the peer in a view ends it.
+const LONG_PAUSE: Duration = Duration::from_secs(2);
 /// How long a probe may take that finds out whether something listens at a peer's address.
 const PROBE_MAX: Duration = Duration::from_millis(300);
 /// The sockets of a killed process close one after the other, so its address is tried several times.
@@ -122,23 +126,30 @@ impl PeerStreams {
     async fn keep_dialling(&self, outbox: &Arc<PeerOutbox>) {
         let peer = outbox.peer();
         let mut backoff = BACKOFF;
-        let mut reported = false;
+        let (mut view, mut failing_since) = (self.view.clone(), None);
         loop {
-            let Some(address) = self.address(peer) else { return };
+            let Some(known) = view.borrow().nodes.get(&peer).cloned() else { return };
+            let address = known.address.clone();
             match self.dial(outbox, &address).await {
                 Ok(ended) => {
                     tracing::info!(%peer, address, why = ended, "the stream to a peer ended");
                     self.notify_shards(peer).await;
                     backoff.reset();
-                    reported = false;
+                    failing_since = None;
                 }
                 Err(NotDialled { refused, why }) => {
                     if refused {
                         self.reports.incidents.suspect(peer);
                     }
-                    if !reported {
+                    let since = failing_since.get_or_insert_with(|| {
                         tracing::info!(%peer, address, why, "cannot reach a peer; trying again");
-                        reported = true;
+                        Instant::now()
+                    });
+                    if since.elapsed() >= LONG_OUTAGE && (refused || !known.alive) {
+                        let news = async { view.wait_for(|view| view.nodes.get(&peer) != Some(&known)).await.is_ok() };
+                        if tokio::time::timeout(LONG_PAUSE, news).await.is_ok() {
+                            (backoff, failing_since) = (BACKOFF, None);
+                        }
                     }
                 }
             }

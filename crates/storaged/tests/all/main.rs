@@ -18,6 +18,7 @@ mod receipts;
 mod redis;
 mod revocations;
 mod stale_copies;
+mod stalled_session;
 mod start;
 mod state_store;
 mod support;

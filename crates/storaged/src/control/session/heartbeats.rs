@@ -1,15 +1,14 @@
 //! Keeps an open session going: sends heartbeats and reports, and notices when the viewleader falls silent.
 
 use super::Session;
-use super::stream::{SessionEnd, next_message, send, spare_room};
+use super::search::{Search, Step};
+use super::stream::{Open, SessionEnd, next_message, send, spare_room};
 use crate::control::silence::Silence;
 use crate::messaging::reports::Reports;
 use crate::store::disk_space::Room;
-use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
-use tonic::Streaming;
 use types::limits::HEARTBEAT_EVERY;
 use wire::convert::nodes_to_wire;
 use wire::health::troubles_to_wire;
@@ -37,40 +36,76 @@ fn send_incidents(reports: &Reports, up: &mpsc::Sender<v1::NodeMessage>) -> Resu
 }
 
 impl Session {
-    /// Sends heartbeats and reports, and handles the viewleader's messages, until the session ends.
-    pub(super) async fn talk(
+    /// Sends heartbeats and reports, and handles the viewleader's messages, until the session ends or is replaced.
+    ///
+    /// P107 (replacements): `search` runs while the viewleader is silent, or the route to it is no longer that of the session.
+    pub(super) async fn talk(&mut self, open: &mut Open, search: &mut Search) -> Result<Open, SessionEnd> {
+        let mut is_silent = false;
+        let ended = self.exchange(open, search, &mut is_silent).await;
+        if is_silent {
+            self.last_silence = Some(Instant::now());
+        }
+        ended
+    }
+
+    async fn exchange(
         &mut self,
-        address: &str,
-        up: &mpsc::Sender<v1::NodeMessage>,
-        down: &mut Streaming<v1::LeaderMessage>,
-    ) -> Result<Infallible, SessionEnd> {
+        open: &mut Open,
+        search: &mut Search,
+        is_silent: &mut bool,
+    ) -> Result<Open, SessionEnd> {
         let mut heartbeats = tokio::time::interval(HEARTBEAT_EVERY);
         heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let reports = self.reports.clone();
+        let (reports, routes) = (self.reports.clone(), self.routes.clone());
+        let (address, relay, up) = (&open.address.clone(), open.relay.clone(), &open.up.clone());
+        // The way that was last noticed.
+        let mut route = relay.clone();
         let mut round_trip_us = 0;
         let mut silence = Silence::begin(Instant::now());
         let mut asked: Option<Instant> = None;
         let mut asked_for_grants: Option<Instant> = None;
         loop {
+            let wants_replacement = *is_silent || route != relay;
             tokio::select! {
-                message = next_message(down) => {
+                message = next_message(&mut open.down) => {
                     silence = Silence::begin(Instant::now());
                     let message = message?;
                     if matches!(message, Down::Heartbeat(_)) && let Some(asked) = asked.take() {
                         round_trip_us = u32::try_from(asked.elapsed().as_micros()).unwrap_or(u32::MAX);
                     }
                     self.on_message(message, address).await?;
+                    if std::mem::take(is_silent) {
+                        tracing::info!(address, "the viewleader answers again");
+                        self.viewleaders.note_heard(address);
+                        self.show_session(Some(open));
+                    }
+                    continue;
+                }
+                () = routes.changed_from(address, route.as_deref()) => {
+                    route = routes.relay_to(address);
+                    self.follow_route(address, relay.as_deref());
+                    continue;
+                }
+                step = search.next_step(wants_replacement) => {
+                    let is_in_vain = !wants_replacement && matches!(step, Step::Connected(_));
+                    if !is_in_vain && let Some(replacement) = self.advance(search, step).await? {
+                        return Ok(replacement);
+                    }
                     continue;
                 }
                 _ = heartbeats.tick() => {}
                 () = early_heartbeat(&reports, up) => {}
             }
+            if !wants_replacement {
+                search.call_off();
+            }
             let is_patient = self.last_silence.is_some_and(|at| at.elapsed() < PATIENT_FOR);
             let silent_for = silence.length(Instant::now());
-            if silent_for > if is_patient { PATIENT_SESSION_SILENCE_MAX } else { SESSION_SILENCE_MAX } {
-                self.last_silence = Some(Instant::now());
+            let silence_max = if is_patient { PATIENT_SESSION_SILENCE_MAX } else { SESSION_SILENCE_MAX };
+            if silent_for > silence_max && !std::mem::replace(is_silent, true) {
+                tracing::warn!(address, "the viewleader is silent; the node goes on serving, and tries the others");
                 self.viewleaders.note_silent(address);
-                return Err(SessionEnd::Broken("the viewleader is silent".to_owned()));
+                self.show_session(None);
             }
             send_incidents(&reports, up)?;
             let mut heartbeat = self.heartbeat(round_trip_us);

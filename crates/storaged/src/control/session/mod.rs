@@ -1,10 +1,11 @@
 //! The node's session with the viewleader: registration first, then heartbeats and reports up, views and answers down.
 //!
-//! When a session breaks, the next address is tried at once. [`Reports`] keeps the replicas' reports until a viewleader has
+//! When a session breaks, the next address is tried at once. One that falls silent goes on until another one works. [`Reports`] keeps the replicas' reports until a viewleader has
 //! received them. Clients' requests don't wait for a session: with every viewleader gone, reads and writes go on.
 //!
 //! P37 (sick servers): a node that can't work says so in its heartbeats. The viewleader then counts it as dead.
 //!
+//! - [`search`] tries one viewleader after the other.
 //! - [`registration`] opens a session.
 //! - [`heartbeats`] keeps it going, and sends the node's reports.
 //! - [`incoming`] acts on what the viewleader sends.
@@ -15,6 +16,7 @@ pub(crate) mod grant_checks;
 mod heartbeats;
 mod incoming;
 mod registration;
+mod search;
 mod stream;
 mod vouchers;
 
@@ -34,17 +36,13 @@ use crate::messaging::reports::grants::GrantInput;
 use crate::messaging::session_state::SessionStateWriter;
 use crate::store::disk_space::DiskSpace;
 use daemon::health::Health;
-use daemon::logging::is_starting;
-use std::convert::Infallible;
+use search::Search;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use stream::{Patience, SessionEnd};
+use std::time::Instant;
+use stream::{Open, SessionEnd};
 use tokio::sync::{mpsc, watch};
 use types::{Epoch, ProtocolLevel, StartedBy, Term, View};
 use wire::routes::Routes;
-
-/// The pause after every address has failed.
-const BACKOFF: Duration = Duration::from_millis(100);
 
 /// What a node tells the viewleaders when it registers.
 #[derive(Clone, Debug)]
@@ -88,69 +86,54 @@ pub(crate) struct Session {
     pub(crate) disk_space: Arc<watch::Sender<DiskSpace>>,
     pub(crate) health: Health,
     pub(crate) events: mpsc::Sender<ViewleaderEvent>,
-    /// When a session last ended because the viewleader was silent.
+    /// When a session last ended while the viewleader was silent.
     pub(crate) last_silence: Option<Instant>,
 }
 
 impl Session {
     /// Keeps a session until the node ends or is refused.
     pub(crate) async fn run(mut self) {
-        // Counted since a viewleader last accepted the node.
-        let mut failed_attempts = 0;
-        let mut has_warned = false;
+        let (mut search, mut session) = (Search::default(), None);
         while !self.events.is_closed() {
-            self.viewleaders.forget_silence(|address| self.routes.relay_to(address).is_some());
-            let address = self.viewleaders.next();
-            let relay = self.routes.relay_to(&address);
-            let failed_before = failed_attempts;
-            failed_attempts += 1;
-            let Err(end) = self.hold(&address, &mut failed_attempts).await;
-            self.session_state.set_has_session(false);
-            if self.routes.relay_to(&address) != relay {
-                // The route to the viewleader has changed, so the same viewleader is tried again.
-                self.viewleaders.set_leader(&address);
-            }
-            node_metrics::show_session(false);
-            let count = self.viewleaders.count();
-            match end {
-                SessionEnd::ForGood => return,
-                SessionEnd::Broken(why) if failed_attempts == 0 => {
-                    tracing::warn!(address, why, "the session with the viewleader ended; the node goes on serving");
-                    has_warned = false;
+            let next = match session {
+                Some(open) => self.hold(open, &mut search).await,
+                None => {
+                    let step = search.next_step(true).await;
+                    self.advance(&mut search, step).await
                 }
-                SessionEnd::Broken(why) if failed_before == count && is_starting() => {
-                    tracing::info!(address, why, "waiting for the viewleaders");
-                }
-                SessionEnd::Broken(why) if failed_before >= count && !has_warned && !is_starting() => {
-                    has_warned = true;
-                    tracing::warn!(address, why, "no viewleader accepts this node; it keeps trying");
-                }
-                SessionEnd::Broken(why) => tracing::debug!(address, why, "no session with this viewleader"),
-            }
-            // The node follows a hint about the leader at once, unless two members keep naming each other.
-            if failed_attempts > 0 && (failed_attempts % count == 0 || failed_attempts > 2 * count) {
-                tokio::time::sleep(BACKOFF).await;
-            }
+            };
+            let Ok(next) = next else { return };
+            session = next;
         }
     }
 
-    /// Opens a session at one address, and runs it until it ends. Sets `failed_attempts` to 0 once the node is accepted.
-    async fn hold(&mut self, address: &str, failed_attempts: &mut usize) -> Result<Infallible, SessionEnd> {
-        let needs_patience = self.viewleaders.needs_patience(address, *failed_attempts);
-        let patience = if needs_patience { Patience::LONG } else { Patience::SHORT };
-        let (up, mut down) = self.register(address, patience).await?;
-        *failed_attempts = 0;
+    /// Runs a session until it ends. Returns its replacement, if there is one already. Fails only with [`SessionEnd::ForGood`].
+    async fn hold(&mut self, mut open: Open, search: &mut Search) -> Result<Option<Open>, SessionEnd> {
         self.viewleaders.note_accepted();
         self.inquiry.on_registered();
-        tracing::info!(address, "a viewleader has accepted this node");
-        node_metrics::show_session(true);
-        self.session_state.set_has_session(true);
+        tracing::info!(address = open.address, "a viewleader has accepted this node");
         self.reports.send_again();
-        self.reports.grants.push(GrantInput::Session(Some(up.clone())));
-        let _vouchers = self.fetch_vouchers(address, &up);
-        let ended = self.talk(address, &up, &mut down).await;
-        self.reports.grants.push(GrantInput::Session(None));
-        ended
+        self.show_session(Some(&open));
+        let _vouchers = self.fetch_vouchers(&open.address, &open.up);
+        let ended = self.talk(&mut open, search).await;
+        self.show_session(None);
+        match ended {
+            Ok(replacement) => Ok(Some(replacement)),
+            Err(SessionEnd::Broken(why)) => {
+                let Open { address, relay, .. } = open;
+                tracing::warn!(address, why, "the session with the viewleader ended; the node goes on serving");
+                self.follow_route(&address, relay.as_deref());
+                Ok(None)
+            }
+            Err(SessionEnd::ForGood) => Err(SessionEnd::ForGood),
+        }
+    }
+
+    /// Tells the rest of the node. Nobody should wait for a viewleader that is silent, so that counts as no session.
+    fn show_session(&self, session: Option<&Open>) {
+        node_metrics::show_session(session.is_some());
+        self.session_state.set_has_session(session.is_some());
+        self.reports.grants.push(GrantInput::Session(session.map(|open| open.up.clone())));
     }
 
     fn epoch(&self) -> Epoch {

@@ -1,14 +1,16 @@
 //! Opens a session: connects to a viewleader, registers this start of the node, and acts on the answer.
 
-use super::stream::{Patience, QUEUE_LENGTH, SessionEnd, next_message, send};
+use super::search::Step;
+use super::stream::{Open, Patience, QUEUE_LENGTH, SessionEnd, next_message, send};
 use super::{NodeDescription, Session};
 use crate::basics::identity::Identity;
 use crate::control::ViewleaderEvent;
 use crate::control::inquiry::{self, Hindrance};
-use std::time::Duration;
+use futures::future::BoxFuture;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::transport::Channel;
 use types::limits::MESSAGE_BYTES_MAX;
 use types::{ClusterId, Epoch, ErrorCode, NodeId, View};
 use wire::convert::{cluster_from_wire, cluster_to_wire, required};
@@ -19,62 +21,75 @@ use wire::v1::leaders_client::LeadersClient;
 use wire::v1::node_message::Message as Up;
 use wire::{Connector, connection, v1};
 
-/// The pause after the viewleader has said that this node is sick.
-const KEPT_OUT_PAUSE: Duration = Duration::from_millis(300);
-
 impl Session {
-    /// Returns both directions of the session once the viewleader has accepted the node.
+    pub(super) fn connect(&self, address: &str, patience: Patience) -> Result<BoxFuture<'static, Step>, String> {
+        let endpoint = connection::endpoint(address)?;
+        let connector = self.certificate.connector.following(self.routes.clone()).lasting().expecting_viewleader();
+        Ok(Box::pin(async move {
+            match timeout(patience.connect, connector.connect(&endpoint)).await {
+                Ok(Ok(channel)) => Step::Connected(channel),
+                Ok(Err(error)) => Step::Failed(connection::root_cause(&error)),
+                Err(_) => Step::Late("no connection in time"),
+            }
+        }))
+    }
+
+    /// Returns the wait for the answer. Only the first registration of this start has to ask other servers before.
     pub(super) async fn register(
         &mut self,
-        address: &str,
+        channel: Channel,
+        address: String,
+        relay: Option<String>,
         patience: Patience,
-    ) -> Result<(mpsc::Sender<v1::NodeMessage>, Streaming<v1::LeaderMessage>), SessionEnd> {
-        let endpoint = connection::endpoint(address)?;
-        let connector = self.certificate.connector.following(self.routes.clone()).expecting_viewleader();
-        let Ok(connected) = tokio::time::timeout(patience.connect, connector.connect(&endpoint)).await else {
-            self.viewleaders.note_silent(address);
-            return Err(SessionEnd::Broken("no connection in time".to_owned()));
-        };
-        let channel = connected.map_err(|error| connection::root_cause(&error))?;
+    ) -> Result<BoxFuture<'static, Step>, SessionEnd> {
         let to_any_server = self.certificate.connector.following(self.routes.clone());
         self.choose_cluster(&to_any_server).await?;
-        let asked = self.inquiry.ask(&to_any_server, self.identity, address, self.view.as_deref());
+        let asked = self.inquiry.ask(&to_any_server, self.identity, &address, self.view.as_deref());
         asked.await.map_err(|hindrance| match hindrance {
             Hindrance::Stale => SessionEnd::ForGood,
             Hindrance::Unanswered(why) => SessionEnd::Broken(why),
         })?;
         let mut client = LeadersClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let (up, outbound) = mpsc::channel(QUEUE_LENGTH);
+        let ((up, outbound), routes) = (mpsc::channel(QUEUE_LENGTH), self.routes.clone());
         send(&up, Up::Register(self.registration()))?;
-        let registering = async {
-            let answer = client.session(ReceiverStream::new(outbound)).await;
-            let mut down = answer.map_err(|status| connection::status_text(&status))?.into_inner();
-            let first = next_message(&mut down).await?;
-            Ok::<_, String>((down, first))
-        };
-        let Ok(registered) = tokio::time::timeout(patience.register, registering).await else {
-            self.viewleaders.note_silent(address);
-            return Err(SessionEnd::Broken("no answer to the registration in time".to_owned()));
-        };
-        let (down, first) = registered?;
+        Ok(Box::pin(async move {
+            let registering = async {
+                let answer = client.session(ReceiverStream::new(outbound)).await;
+                let mut down = answer.map_err(|status| connection::status_text(&status))?.into_inner();
+                let first = next_message(&mut down).await?;
+                Ok((down, first))
+            };
+            let answer = tokio::select! {
+                biased;
+                answer = timeout(patience.register, registering) => answer,
+                () = routes.changed_from(&address, relay.as_deref()) => Ok(Err("it is reached another way now".to_owned())),
+            };
+            match answer {
+                Ok(Ok((down, first))) => Step::Answered(Open { address, relay, up, down }, first),
+                Ok(Err(why)) => Step::Failed(why),
+                Err(_) => Step::Late("no answer to the registration in time"),
+            }
+        }))
+    }
+
+    /// Succeeds if the viewleader has accepted the node.
+    pub(super) async fn on_first_answer(&mut self, first: Down, address: &str) -> Result<(), SessionEnd> {
         match first {
             Down::Registered(registered)
                 if !self.inquiry.history.check(registered.last_mark.map(Into::into), address) =>
             {
-                return Err(SessionEnd::ForGood);
+                Err(SessionEnd::ForGood)
             }
-            Down::Registered(registered) => self.on_registered(registered).await?,
-            Down::Refused(error) => return Err(self.on_refused(error, address).await),
-            Down::NotLeader(not_leader) => return Err(self.on_not_leader(&not_leader, address)),
+            Down::Registered(registered) => self.on_registered(registered).await,
+            Down::Refused(error) => Err(self.on_refused(error, address).await),
+            Down::NotLeader(not_leader) => Err(self.on_not_leader(&not_leader, address)),
             Down::KeptOut(why) => {
                 self.session_state.set_sickness(why.clone());
                 self.viewleaders.set_leader(address);
-                tokio::time::sleep(KEPT_OUT_PAUSE).await;
-                return Err(SessionEnd::Broken(why));
+                Err(SessionEnd::Broken(why))
             }
-            _ => return Err(SessionEnd::Broken("the first answer does not answer the registration".to_owned())),
+            _ => Err(SessionEnd::Broken("the first answer does not answer the registration".to_owned())),
         }
-        Ok((up, down))
     }
 
     /// P39 (an address is no identity): a new node joins the cluster that most of its addresses belong to.

@@ -9,8 +9,17 @@ use wire::{connection, v1};
 
 /// How many messages to the viewleader may be queued.
 pub(super) const QUEUE_LENGTH: usize = 256 + RESERVED;
-/// The places in the queue that are left to the regular heartbeats. A silent viewleader is left before they are all taken.
+/// The places in the queue that are left to the regular heartbeats. A viewleader counts as silent before they are all taken.
 const RESERVED: usize = 32;
+
+/// Both directions of a session.
+pub(super) struct Open {
+    pub(super) address: String,
+    /// The server that it leads through.
+    pub(super) relay: Option<String>,
+    pub(super) up: mpsc::Sender<v1::NodeMessage>,
+    pub(super) down: Streaming<v1::LeaderMessage>,
+}
 
 /// How long the steps of opening a session may take before the next address is tried.
 #[derive(Clone, Copy)]
