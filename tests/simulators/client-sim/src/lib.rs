@@ -1,5 +1,6 @@
 //! Runs the client library as it is, on a simulated network and clock. [README.md](../README.md) has the method.
 
+mod encryption;
 mod faults;
 mod network;
 mod programs;

@@ -1,20 +1,23 @@
 //! Connections between simulated hosts. They behave like TCP: bytes arrive in order, and wait while their way is cut.
 
+use crate::encryption::{self, Io};
 use crate::world::ms;
 use futures::Stream;
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tls::Credentials;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf, duplex, split};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::server::Connected;
-use wire::connector::Dial;
+use wire::connector::{Dial, TellAddresses};
 use wire::{Link, Meter};
 
 pub(crate) type Host = &'static str;
@@ -27,6 +30,11 @@ pub(crate) fn address(host: Host) -> String {
     format!("{host}:7000")
 }
 
+/// The bytes of its name. Only servers need one, and their names are short.
+fn ip(host: &str) -> IpAddr {
+    std::array::from_fn::<u8, 4, _>(|index| host.as_bytes().get(index).copied().unwrap_or_default()).into()
+}
+
 /// How a host is connected to all others.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Line {
@@ -34,6 +42,19 @@ pub(crate) struct Line {
     pub(crate) delay: Duration,
     /// In each direction, for all its connections together. `None` is no limit.
     pub(crate) bytes_per_second: Option<u32>,
+    /// Senders fill the line's queue up to this length. All packets wait in it, also those that open a connection.
+    pub(crate) queue: Duration,
+    /// How long its name server takes.
+    pub(crate) look_up: Duration,
+    /// Each name has this many addresses that never answer, before the one that does.
+    pub(crate) silent_addresses: u16,
+    pub(crate) is_encrypted: bool,
+}
+
+impl Line {
+    pub(crate) fn delayed(delay: Duration) -> Line {
+        Line { delay, ..Line::default() }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +65,8 @@ struct HostState {
     carried_bytes: usize,
     /// Connections that it has opened, and that have not ended.
     connections: usize,
+    /// Its attempts to open one.
+    dials: usize,
     /// Its connections end when this grows.
     resets: u64,
     /// It refuses connections, and opens none.
@@ -63,6 +86,8 @@ struct State {
     /// The first's attempts to connect to the second get no answer, whatever the weather.
     firewalls: BTreeSet<(Host, Host)>,
     turn: usize,
+    /// Once a host encrypts.
+    credentials: Option<Credentials>,
 }
 
 impl State {
@@ -76,6 +101,10 @@ impl State {
 
     fn delay(&mut self, from: Host, to: Host) -> Duration {
         ms(1) + self.host(from).line.delay + self.host(to).line.delay
+    }
+
+    fn queue(&mut self, from: Host, to: Host) -> Duration {
+        self.host(from).line.queue.max(self.host(to).line.queue)
     }
 
     /// Puts a packet on both lines. Returns when they are free again.
@@ -109,6 +138,14 @@ impl Network {
     /// The network as one host sees it.
     pub(crate) fn seen_from(&self, host: Host) -> Arc<dyn Dial> {
         Arc::new(Interface { network: self.clone(), host })
+    }
+
+    /// What the host's clients show; empty unless it encrypts.
+    pub(crate) fn credentials_of(&self, host: Host) -> Credentials {
+        self.with(|state| match state.host(host).line.is_encrypted {
+            true => state.credentials.get_or_insert_with(encryption::credentials).clone(),
+            false => Credentials::default(),
+        })
     }
 
     pub(crate) fn listen(&self, host: Host) -> impl Stream<Item = io::Result<Accepted>> + Send + use<> {
@@ -160,6 +197,10 @@ impl Network {
         self.with(|state| state.host(host).connections)
     }
 
+    pub(crate) fn dials_of(&self, host: Host) -> usize {
+        self.with(|state| state.host(host).dials)
+    }
+
     async fn until(&self, is_so: impl Fn(&State) -> bool) {
         if !is_so(&self.0.borrow()) {
             let _never = self.0.subscribe().wait_for(is_so).await.map(drop);
@@ -167,13 +208,20 @@ impl Network {
     }
 
     async fn connect(&self, from: Host, wanted: &str) -> io::Result<DuplexStream> {
-        let to = self.0.borrow().hosts.keys().copied().find(|host| address(host) == wanted);
+        self.with(|state| state.host(from).dials += 1);
+        let numeric = wanted.parse::<SocketAddr>().ok().map(|wanted| wanted.ip());
+        if numeric.is_some_and(|ip| ip.is_ipv6()) {
+            return std::future::pending().await;
+        }
+        let to = self.0.borrow().hosts.keys().copied().find(|it| address(it) == wanted || Some(ip(it)) == numeric);
         let to = to.ok_or(io::ErrorKind::NotFound)?;
         // The kernel repeats the first packet after a second.
         while self.with(|state| state.is_unanswered(from, to)) {
             sleep(ms(1000)).await;
         }
-        sleep(2 * self.with(|state| state.delay(from, to))).await;
+        for (sender, receiver) in [(from, to), (to, from)] {
+            sleep_until(self.with(|state| state.occupy(sender, receiver, 0) + state.delay(sender, receiver))).await;
+        }
         let listening = self.with(|state| {
             state.turn += 1;
             let servers = if state.hosts[to].backends.is_empty() { vec![to] } else { state.hosts[to].backends.clone() };
@@ -185,8 +233,13 @@ impl Network {
         });
         let (server, listener) = listening.ok_or(io::ErrorKind::ConnectionRefused)?;
         let [(near, near_wire), (far, far_wire)] = [(); 2].map(|()| duplex(SEND_BUFFER_BYTES));
-        let accepted = Accepted { stream: far, meter: Meter::default() };
-        listener.send(accepted).map_err(|_| io::ErrorKind::ConnectionRefused)?;
+        let hand_over = move |stream| listener.send(Accepted { stream, meter: Meter::default() }).ok();
+        match self.with(|state| state.credentials.clone()) {
+            Some(credentials) => {
+                drop(tokio::spawn(async move { hand_over(encryption::accept(&credentials, far).await?) }))
+            }
+            None => hand_over(Box::new(far)).ok_or(io::ErrorKind::ConnectionRefused)?,
+        }
         tokio::spawn(self.clone().keep([from, to, server], near_wire, far_wire));
         Ok(near)
     }
@@ -218,8 +271,9 @@ impl Network {
                     return;
                 }
                 // A timer takes at least a millisecond, which would slow a line of small packets down.
-                if free_at > Instant::now() + ms(5) {
-                    sleep_until(free_at - ms(4)).await;
+                let queue = self.with(|state| state.queue(from, to));
+                if free_at > Instant::now() + queue + ms(5) {
+                    sleep_until(free_at - queue - ms(4)).await;
                 }
             }
         };
@@ -255,12 +309,25 @@ impl Dial for Interface {
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Link>> {
         Box::pin(async move { self.network.connect(self.host, address).await.map(Link::over) })
     }
+
+    fn look_up(&self, host: &str, tell: TellAddresses) -> io::Result<()> {
+        let line = self.network.with(|state| state.host(self.host).line);
+        let silent =
+            (0..line.silent_addresses).map(|number| Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, number).into());
+        let addresses = silent.chain([ip(host)]).map(|ip| SocketAddr::new(ip, 0)).collect();
+        tokio::spawn(async move {
+            if !line.look_up.is_zero() {
+                sleep(line.look_up).await;
+            }
+            tell(Ok(addresses));
+        });
+        Ok(())
+    }
 }
 
 /// A server's end of a connection.
-#[derive(Debug)]
 pub(crate) struct Accepted {
-    stream: DuplexStream,
+    stream: Box<dyn Io>,
     meter: Meter,
 }
 
@@ -286,8 +353,8 @@ impl AsyncWrite for Accepted {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -2,7 +2,8 @@
 
 use crate::faults::{Fault, Weather};
 use crate::network::{Host, Line, Network, address};
-use crate::programs::{Ledger, Process, Promised, keys, large_values, lists, locks, snapshots, watches};
+use crate::programs::{Ledger, Process, Promised, TIMEOUT, ask_for_status};
+use crate::programs::{connections, keys, large_values, lists, locks, snapshots, watches};
 use crate::servers::{Cluster, NODES, VIEWLEADERS};
 use crate::world::{Report, World, ms};
 use futures::future::{join, join_all};
@@ -36,13 +37,25 @@ pub enum Story {
     Lists,
     /// Programs leave their watches unread, or resume them later, while one server at a time fails.
     Breaks,
+    /// A new process is far away, has a slow name server, or gets addresses that don't answer.
+    Arrival,
+    /// A download fills the deep queue of a line, beside a lock and small requests.
+    Queue,
+    /// A client's connections are refused, or get no answer, for a moment and then for long.
+    Blackout,
 }
 
 impl Story {
     pub fn of_seed(seed: u64) -> Story {
-        use Story::{Breaks, Crowd, Cuts, Failovers, Lines, Lists, Return, Storm};
+        use Story::{Arrival, Blackout, Breaks, Crowd, Cuts, Failovers, Lines, Lists, Queue, Return, Storm};
         const TURNS: [Story; 10] = [Cuts, Failovers, Storm, Lines, Crowd, Lists, Lists, Storm, Lines, Return];
-        if seed % 20 == 18 { Breaks } else { TURNS[(seed % TURNS.len() as u64) as usize] }
+        match seed % 40 {
+            18 | 38 => Breaks,
+            19 => Arrival,
+            33 => Queue,
+            39 => Blackout,
+            _ => TURNS[(seed % TURNS.len() as u64) as usize],
+        }
     }
 }
 
@@ -99,6 +112,9 @@ impl Stage {
             Story::Lines => Box::pin(self.lines(&judge)).await?,
             Story::Detour => Box::pin(self.detour()).await?,
             Story::Outage => Box::pin(self.outage(&judge)).await?,
+            Story::Arrival => Box::pin(self.arrival()).await?,
+            Story::Queue => Box::pin(self.queue(&judge)).await?,
+            Story::Blackout => Box::pin(self.blackout(&judge)).await?,
             Story::Return => Box::pin(self.return_to_direct_ways()).await?,
         }
         let Weather { world, network, clients, .. } = &self.weather;
@@ -135,6 +151,7 @@ impl Stage {
         let promised = match self.story {
             Story::Storm | Story::Outage => Promised::Safety,
             Story::Cuts if line.delay.is_zero() && !is_hidden => Promised::Speed,
+            Story::Arrival if line.delay.is_zero() && line.look_up.is_zero() => Promised::Speed,
             _ => Promised::Progress,
         };
         Process::start(world.fork(), network, host, &addresses, promised, self.ledger.clone()).await
@@ -143,7 +160,7 @@ impl Stage {
     /// All small programs, in three processes. Each list of faults strikes beside the others.
     async fn everyday(&mut self, judge: &Process, faults: &[&[Fault]]) -> Option<()> {
         let world = self.weather.world.fork();
-        let delayed = |least_ms, most_ms| Line { delay: world.between_ms(least_ms, most_ms), bytes_per_second: None };
+        let delayed = |least_ms, most_ms| Line::delayed(world.between_ms(least_ms, most_ms));
         let processes = [
             self.start("near", Line::default(), false).await?,
             self.start("far", delayed(20, 100), false).await?,
@@ -183,7 +200,7 @@ impl Stage {
     async fn lists(&mut self, judge: &Process) -> Option<()> {
         lists::post_jobs(judge).await;
         let world = self.weather.world.fork();
-        let line = |most_ms| Line { delay: world.between_ms(0, most_ms), bytes_per_second: None };
+        let line = |most_ms| Line::delayed(world.between_ms(0, most_ms));
         let processes = [
             self.start("near", line(1), false).await?,
             self.start("next", line(3), false).await?,
@@ -216,7 +233,7 @@ impl Stage {
     }
 
     async fn breaks(&mut self, judge: &Process) -> Option<()> {
-        let line = Line { delay: self.weather.world.between_ms(0, 40), bytes_per_second: None };
+        let line = Line::delayed(self.weather.world.between_ms(0, 40));
         let process = self.start("far", line, false).await?;
         let weather = async {
             // The watches load first.
@@ -231,7 +248,7 @@ impl Stage {
     }
 
     async fn crowd(&mut self, count: u64) -> Option<()> {
-        let line = Line { delay: self.weather.world.between_ms(0, 20), bytes_per_second: None };
+        let line = Line::delayed(self.weather.world.between_ms(0, 20));
         let process = self.start("crowd", line, false).await?;
         let faults = [Fault::KillLeader, Fault::IsolateLeader, Fault::CutFromLeader, Fault::LostAnswers];
         locks::hold_many(&process, count, self.weather.cause(self.weather.world.pick(&faults))).await;
@@ -239,7 +256,7 @@ impl Stage {
     }
 
     async fn detour(&mut self) -> Option<()> {
-        let process = self.start("far", Line { delay: ms(100), bytes_per_second: None }, false).await?;
+        let process = self.start("far", Line { is_encrypted: true, ..Line::delayed(ms(125)) }, false).await?;
         let story = async {
             self.weather.world.pause(4000, 6000).await;
             self.weather.cause(Fault::CutFromLeader).await;
@@ -250,7 +267,7 @@ impl Stage {
     }
 
     async fn outage(&mut self, judge: &Process) -> Option<()> {
-        let line = Line { delay: self.weather.world.between_ms(20, 50), bytes_per_second: None };
+        let line = Line::delayed(self.weather.world.between_ms(20, 50));
         let (process, opening) = (self.start("far", line, false).await?, line.delay * 10);
         let story = async {
             sleep(opening).await;
@@ -264,7 +281,7 @@ impl Stage {
 
     /// P73 (client tunnels): the return costs no request its answer. Then the door is not needed any more.
     async fn return_to_direct_ways(&mut self) -> Option<()> {
-        let line = Line { delay: self.weather.world.between_ms(5, 50), bytes_per_second: None };
+        let line = Line::delayed(self.weather.world.between_ms(5, 50));
         let process = self.start("hidden", line, true).await?;
         let Weather { world, network, .. } = &self.weather;
         let story = async {
@@ -279,10 +296,67 @@ impl Stage {
         Some(())
     }
 
+    /// P106 (names): the first contact succeeds, or is refused at once. A silent node is then left as quickly as ever.
+    async fn arrival(&mut self) -> Option<()> {
+        let Weather { world, network, .. } = self.weather.clone();
+        // The round trips of the first contact must fit into the timeout beside the look-up.
+        let (delay_ms, look_up_ms) = world.pick(&[(0, 0), (0, 5000), (100, 5000), (300, 0), (300, 1000)]);
+        let (silent_addresses, is_encrypted) = (world.below(3) as u16, world.below(3) > 0);
+        let line = Line { look_up: ms(look_up_ms), silent_addresses, is_encrypted, ..Line::delayed(ms(delay_ms)) };
+        let addresses = VIEWLEADERS.map(address);
+        network.set_line("operator", line);
+        world.note(format_args!("operator has {line:?}"));
+        if let Err(error) = world.in_time("a status", TIMEOUT, ask_for_status(&network, "operator", &addresses)).await?
+        {
+            world.violated("first contact", format!("status: {error}"));
+        }
+        VIEWLEADERS.into_iter().for_each(|server| network.hide("stranger", server, true));
+        let refused =
+            world.in_time("a refused status", ms(100), ask_for_status(&network, "stranger", &addresses)).await?;
+        assert!(refused.is_err());
+        let process = self.start("new", line, false).await?;
+        let story = async {
+            sleep(line.look_up + ms(5000)).await;
+            self.weather.cause(Fault::CutFromNode).await;
+            self.ledger.close();
+        };
+        tokio::join!(story, keys::read_own_writes(&process), locks::keep_a_lock(&process));
+        Some(())
+    }
+
+    async fn queue(&mut self, judge: &Process) -> Option<()> {
+        let world = self.weather.world.fork();
+        let (queue, is_encrypted) = (world.between_ms(600, 1400), world.below(2) == 0);
+        let line = Line { bytes_per_second: Some(125_000), queue, is_encrypted, ..Line::delayed(ms(30)) };
+        let process = self.start("home", line, false).await?;
+        let story = async {
+            connections::download(&process, judge, 1_800_000).await;
+            self.ledger.close();
+        };
+        tokio::join!(story, locks::keep_a_lock(&process), keys::read_own_writes(&process));
+        Some(())
+    }
+
+    async fn blackout(&mut self, judge: &Process) -> Option<()> {
+        let line = Line { is_encrypted: true, ..Line::delayed(self.weather.world.between_ms(0, 5)) };
+        let process = self.start("idle", line, false).await?;
+        let Weather { world, network, .. } = &self.weather;
+        let shut = |is_refused, is_shut: bool| {
+            network.unhide_all();
+            if is_shut {
+                VIEWLEADERS.into_iter().chain(NODES).for_each(|server| network.hide("idle", server, is_refused));
+                network.reset("idle");
+            }
+        };
+        connections::sit_out(&process, judge, world.between_ms(500, 2500), |is_shut| shut(true, is_shut)).await;
+        let (length, is_refused) = (world.between_ms(14_000, 18_000), world.below(3) > 0);
+        connections::sit_out(&process, judge, length, |is_shut| shut(is_refused, is_shut)).await
+    }
+
     async fn lines(&mut self, judge: &Process) -> Option<()> {
         let world = self.weather.world.fork();
         let delay = world.between_ms(5, world.pick(&[50, 350]));
-        let line = Line { delay, bytes_per_second: Some(world.pick(&[125_000, 250_000, 1_000_000])) };
+        let line = Line { bytes_per_second: Some(world.pick(&[125_000, 250_000, 1_000_000])), ..Line::delayed(delay) };
         let process = self.start("distant", line, world.below(3) == 0).await?;
         large_values::transfer(&process, judge, line).await;
         Some(())

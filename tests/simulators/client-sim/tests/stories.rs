@@ -69,3 +69,18 @@ fn lists_show_one_instant_and_transactions_see_no_phantoms() {
 fn watches_that_were_paused_or_resumed_catch_up_before_they_are_current() {
     holds(Story::Breaks, 0, "breaks of watchers");
 }
+
+#[test]
+fn a_new_client_gets_past_silent_addresses_a_slow_name_server_and_a_long_way() {
+    (0..4).for_each(|seed| holds(Story::Arrival, seed, "reads"));
+}
+
+#[test]
+fn a_lock_is_kept_beside_a_download_that_fills_the_queue() {
+    holds(Story::Queue, 0, "long transfers");
+}
+
+#[test]
+fn a_client_dials_seldom_in_a_long_outage_and_is_soon_back() {
+    holds(Story::Blackout, 0, "returns");
+}

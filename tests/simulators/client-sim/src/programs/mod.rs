@@ -1,5 +1,6 @@
 //! The programs. They use only the library's public calls, and judge what those tell them.
 
+pub(crate) mod connections;
 pub(crate) mod keys;
 pub(crate) mod large_values;
 mod ledger;
@@ -10,4 +11,4 @@ pub(crate) mod snapshots;
 pub(crate) mod watches;
 
 pub(crate) use ledger::Ledger;
-pub(crate) use process::{Process, Promised};
+pub(crate) use process::{Process, Promised, TIMEOUT, ask_for_status};

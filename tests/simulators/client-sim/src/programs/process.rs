@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Of each call.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a process may expect. Each level includes those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -33,6 +33,15 @@ pub(crate) struct Process {
     pub(super) coordination: Coordination,
 }
 
+fn leaders(network: &Network, host: Host, addresses: &[String]) -> Result<Leaders, Error> {
+    Leaders::through(Connector::new(None, network.credentials_of(host)).dialing(network.seen_from(host)), addresses)
+}
+
+/// What `dhtctl status` does: its question is the first contact of a new process.
+pub(crate) async fn ask_for_status(network: &Network, host: Host, addresses: &[String]) -> Result<(), Error> {
+    leaders(network, host, addresses)?.status().await.map(drop)
+}
+
 impl Process {
     pub(crate) async fn start(
         world: World,
@@ -43,7 +52,7 @@ impl Process {
         ledger: Arc<Ledger>,
     ) -> Option<Process> {
         let connect = async {
-            let leaders = Leaders::through(Connector::default().dialing(network.seen_from(host)), addresses)?;
+            let leaders = leaders(network, host, addresses)?;
             let client = Client::connect_through(leaders.clone(), Options { timeout: TIMEOUT }).await?;
             Ok::<_, Error>((client, Coordination::through(leaders, TIMEOUT)?))
         };
