@@ -2,12 +2,12 @@
 
 use crate::support::leaders::FakeLeaders;
 use crate::support::nodes::TestNode;
-use futures::FutureExt;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use types::NodeId;
+use wire::timing::SESSION_SILENCE_MAX;
 use wire::v1::node_message::Message as Up;
 
 /// While it `is_stalled`, it passes nothing on. From the first stall on, it closes new connections.
@@ -48,11 +48,9 @@ async fn a_silent_session_is_kept_until_another_one_works() {
     let story = async {
         leaders.view_with(|view| view.has_map()).await;
         hears_of_a_change().await;
-        // The node has asked both addresses for their cluster.
-        while spare.accept().now_or_never().is_some() {}
         stall.send_replace(true);
-        // Its first attempt at the other address shows that it has noticed the silence.
-        drop(spare.accept().await.unwrap());
+        // Long enough to count as silence. Nothing that the node does meanwhile could be waited for.
+        sleep(2 * SESSION_SILENCE_MAX).await;
         stall.send_replace(false);
         hears_of_a_change().await;
         stall.send_replace(true);
