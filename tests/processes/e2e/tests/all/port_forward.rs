@@ -15,7 +15,8 @@ use types::{Condition, ErrorCode};
 use wire::Link;
 use wire::connector::Dial;
 
-const DOOR: &str = "forwarded.invalid:7000";
+/// No packet goes there: [`Forward`] gets all attempts to connect.
+const DOOR: &str = "192.0.2.1:7000";
 
 /// A network on which only [`DOOR`] answers. It leads to this address.
 #[derive(Debug)]
@@ -25,7 +26,7 @@ impl Dial for Forward {
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Link>> {
         Box::pin(async move {
             match address {
-                DOOR => Connector::default().dial_within(&self.0, Duration::from_secs(5)).await,
+                DOOR => Connector::default().dial_within(&self.0, Duration::from_secs(5)).await.link,
                 _ => Err(io::ErrorKind::HostUnreachable.into()),
             }
         })
