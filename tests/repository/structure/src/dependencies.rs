@@ -63,7 +63,10 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("check", &["types"]),
-    ("client-sim", &["types", "wire", "replcore", "check", "client", "daemon", "dispatcher", "storaged", "viewleader"]),
+    (
+        "client-sim",
+        &["types", "wire", "replcore", "check", "client", "tls", "daemon", "dispatcher", "storaged", "viewleader"],
+    ),
     ("sim", &["types", "viewcore", "replcore", "engine", "check"]),
     (
         "service-sim",

@@ -5,13 +5,14 @@
 //!
 //! P37 (sick servers): a node that can't work says so in its heartbeats. The viewleader then counts it as dead.
 //!
-//! - [`search`] tries one viewleader after the other.
+//! - [`search`] and [`attempts`] try one viewleader after the other.
 //! - [`registration`] opens a session.
 //! - [`heartbeats`] keeps it going, and sends the node's reports.
 //! - [`incoming`] acts on what the viewleader sends.
 //! - [`grant_checks`] asks it whether locks and leases still last, and [`vouchers`] speeds up its answers.
 //! - [`stream`] sends and receives single messages.
 
+mod attempts;
 pub(crate) mod grant_checks;
 mod heartbeats;
 mod incoming;
