@@ -441,6 +441,9 @@ fn carry_out(state: &mut WorldState, id: NodeId, effect: Effect) {
             let WorldState { nodes, history, .. } = state;
             let history = Arc::make_mut(history);
             if let Some(replica) = &nodes[id.0 as usize - 1].replica {
+                if replica.entry(seq).is_none() {
+                    history.violate(DURABLE, format!("{id} passes on an answer for {seq}, which it lacks"));
+                }
                 history.is_early |= seq.0 as usize > history.committed.len();
                 history.committed_through(id, replica, seq);
             }
