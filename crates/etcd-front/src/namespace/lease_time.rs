@@ -40,6 +40,7 @@ struct Known {
 
 /// A wait for the store.
 #[must_use]
+#[derive(Clone, Copy)]
 pub(super) struct Wait {
     began_ms: i64,
 }

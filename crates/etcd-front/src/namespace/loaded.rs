@@ -226,7 +226,7 @@ impl LoadedNamespace {
         if let Some(checkpoint) = self.upkeep.offer(before) {
             head.name_checkpoint(checkpoint);
         }
-        let swap = shared.log.prepare_swap(head, draft.log.clone().into(), precedence);
+        let swap = shared.log.prepare_swap(head, &draft.log.clone().into(), precedence);
         let head = swap.head().clone();
         (Proposal { head, state, began: Instant::now(), began_ms, ticket: shared.ticket(), vagueness }, swap)
     }

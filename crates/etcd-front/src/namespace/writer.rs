@@ -149,7 +149,7 @@ impl Writer {
         }
         let (has_lost_before, log_bytes) = (self.losses > 0, draft.log.len());
         let mut chain = Chain::after(known.head.clone());
-        self.add_link(&mut chain, &known.head, Batch { draft, count });
+        self.add_link(&mut chain, &known.head, &Batch { draft, count });
         // The chain may go on for ever, and must not keep this state in memory.
         drop(known);
         let Ending::Won { is_contended } = self.commit_chain(&mut chain).await? else {
@@ -171,7 +171,7 @@ impl Writer {
         self.alone_from = Instant::now() + ALONE_AFTER;
     }
 
-    fn add_link(&mut self, chain: &mut Chain, before: &Head, batch: Batch) {
+    fn add_link(&mut self, chain: &mut Chain, before: &Head, batch: &Batch) {
         let (proposal, swap) = self.loaded.propose(before, &batch.draft, Precedence::Ordinary);
         chain.push(Link { proposal, jobs: self.jobs.drain(..batch.count).collect() }, swap);
         self.pace.note_start(batch.count);
@@ -245,7 +245,7 @@ impl Writer {
             // Otherwise each arrival would have all of them evaluated again.
             self.pace.note_start(batch.count);
         } else {
-            self.add_link(chain, &unconfirmed.head, batch);
+            self.add_link(chain, &unconfirmed.head, &batch);
         }
     }
 

@@ -234,10 +234,10 @@ impl Log {
 
     /// Appends changes, and stores `head`, unless the head has changed since that was read.
     pub(crate) async fn swap(&self, head: Head, changes: Bytes, precedence: Precedence) -> Result<Swap, Error> {
-        self.prepare_swap(head, changes, precedence).send().await
+        self.prepare_swap(head, &changes, precedence).send().await
     }
 
-    pub(crate) fn prepare_swap(&self, head: Head, changes: Bytes, precedence: Precedence) -> PreparedSwap {
+    pub(crate) fn prepare_swap(&self, head: Head, changes: &Bytes, precedence: Precedence) -> PreparedSwap {
         let no_line = (precedence == Precedence::Ordinary).then(|| (self.key(TURNS).into(), Condition::Absent));
         self.prepare_swap_if(no_line, head, changes)
     }
@@ -248,10 +248,10 @@ impl Log {
         head: Head,
         changes: Bytes,
     ) -> Result<Swap, Error> {
-        self.prepare_swap_if(other, head, changes).send().await
+        self.prepare_swap_if(other, head, &changes).send().await
     }
 
-    fn prepare_swap_if(&self, other: Option<(Bytes, Condition)>, mut head: Head, changes: Bytes) -> PreparedSwap {
+    fn prepare_swap_if(&self, other: Option<(Bytes, Condition)>, mut head: Head, changes: &Bytes) -> PreparedSwap {
         let mut swap = self.if_head(head.stored.as_ref());
         swap.conditions.extend(other);
         let mut slots = Vec::new();
