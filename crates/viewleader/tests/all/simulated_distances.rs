@@ -142,7 +142,7 @@ async fn assert_each_takes_one_round_trip(call: impl AsyncFn(u32)) {
 fn no_request_waits_for_another() {
     simulate(ProtocolLevel::V0_8, async |zones| {
         assert_each_takes_one_round_trip(async |number| {
-            assert_ne!(zones.grant(with_lock(number.into())).await.token, 0)
+            assert_ne!(zones.grant(with_lock(number.into())).await.token, 0);
         })
         .await;
         let list =

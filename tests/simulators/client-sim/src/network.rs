@@ -236,7 +236,7 @@ impl Network {
         let hand_over = move |stream| listener.send(Accepted { stream, meter: Meter::default() }).ok();
         match self.with(|state| state.credentials.clone()) {
             Some(credentials) => {
-                drop(tokio::spawn(async move { hand_over(encryption::accept(&credentials, far).await?) }))
+                drop(tokio::spawn(async move { hand_over(encryption::accept(&credentials, far).await?) }));
             }
             None => hand_over(Box::new(far)).ok_or(io::ErrorKind::ConnectionRefused)?,
         }

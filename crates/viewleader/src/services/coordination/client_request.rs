@@ -1,6 +1,5 @@
 //! Clients' requests, checked against the limits and translated.
 
-use super::new_leases::NewLease;
 use types::{FencingToken, LeaseId, RequestId};
 use viewcore::coordination::{Claim, FreeLock, Refusal, Request, check_lock_name};
 use wire::convert::{Malformed, required};
@@ -28,6 +27,27 @@ pub(super) enum ClientRequest {
     Observe(String),
     /// Cancel the request with this number.
     Forget(u64),
+}
+
+pub(super) struct NewLease {
+    pub(super) request: RequestId,
+    pub(super) ttl_ms: u64,
+    /// `None` if anyone may use the lease.
+    pub(super) owner: Option<String>,
+    pub(super) lock: Option<FreeLock>,
+    /// An earlier copy of the request had a lock.
+    pub(super) is_repeated: bool,
+}
+
+impl NewLease {
+    pub(super) fn to_request(&self) -> Request {
+        let NewLease { request, ttl_ms, .. } = *self;
+        match (self.owner.clone(), self.lock.clone()) {
+            (owner, Some(lock)) => Request::GrantWithLock { owner, request, ttl_ms, lock },
+            (Some(owner), None) => Request::GrantTo { owner, request, ttl_ms },
+            (None, None) => Request::Grant { request, ttl_ms },
+        }
+    }
 }
 
 impl ClientRequest {

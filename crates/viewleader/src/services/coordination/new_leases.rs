@@ -6,35 +6,14 @@
 //! The memory of this member is enough to prevent it. A stream ends with its leadership, so the first copy can only take effect under
 //! the leader that has also seen the repeated one.
 
+use super::client_request::NewLease;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use types::RequestId;
-use viewcore::coordination::{FreeLock, Request};
 
 /// How many repeated requests are remembered. If an even older one arrives again, it holds its lock for one TTL.
 const REPEATED_MAX: usize = 1 << 16;
-
-pub(super) struct NewLease {
-    pub(super) request: RequestId,
-    pub(super) ttl_ms: u64,
-    /// `None` if anyone may use the lease.
-    pub(super) owner: Option<String>,
-    pub(super) lock: Option<FreeLock>,
-    /// An earlier copy of the request had a lock.
-    pub(super) is_repeated: bool,
-}
-
-impl NewLease {
-    pub(super) fn to_request(&self) -> Request {
-        let NewLease { request, ttl_ms, .. } = *self;
-        match (self.owner.clone(), self.lock.clone()) {
-            (owner, Some(lock)) => Request::GrantWithLock { owner, request, ttl_ms, lock },
-            (Some(owner), None) => Request::GrantTo { owner, request, ttl_ms },
-            (None, None) => Request::Grant { request, ttl_ms },
-        }
-    }
-}
 
 /// The requests that clients have repeated here. Clones share them.
 #[derive(Clone, Default)]
