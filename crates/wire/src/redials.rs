@@ -10,9 +10,9 @@ use std::io;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A failover or a restart takes less. Until then, nobody makes long pauses.
+/// A failover or a restart takes less. Until then, the pauses between dials stay short.
 pub const LONG_OUTAGE: Duration = Duration::from_secs(3);
-/// An outage is forgotten if nobody has wanted the server for this long.
+/// An outage is forgotten after this long without a call to the server.
 const FORGET_AFTER: Duration = Duration::from_secs(5);
 
 /// The servers that fail, and whose turn it is.

@@ -1,6 +1,6 @@
 //! Real TLS for clients. The simulated servers speak none, so the network ends it in front of them.
 //!
-//! A client's handshake thus takes its real round trips, also through a tunnel. Nobody's rights depend on it.
+//! A client's handshake thus takes its real round trips, also through a tunnel. It grants no rights.
 
 use std::time::Duration;
 use tls::{Authority, Credentials, Identity, Protocol, now_s};

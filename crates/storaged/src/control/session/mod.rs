@@ -130,7 +130,7 @@ impl Session {
         }
     }
 
-    /// Tells the rest of the node. Nobody should wait for a viewleader that is silent, so that counts as no session.
+    /// Tells the rest of the node. A silent viewleader counts as no session, so that no request waits for it.
     fn show_session(&self, session: Option<&Open>) {
         node_metrics::show_session(session.is_some());
         self.session_state.set_has_session(session.is_some());
