@@ -40,6 +40,8 @@ VALUE_BYTES = 256
 COUNTED_KEYS = 128
 ATTEMPTS = 3
 WAIT_MAX_S = 60
+# A node takes the least of its last eight pings as the distance, and pings an idle peer every 1.2 s.
+LEARNING_S = 12
 POLL_INTERVAL_S = 0.05
 # The zone of this script. Nothing else is in it, so the relay delays its probes.
 OUTSIDE = "outside"
@@ -420,13 +422,24 @@ def new_network() -> Iterator[Network]:
         yield Network(Path(directory), cleanup)
 
 
+def set_round_trip(store: Ringleader | Etcd, round_trip_ms: int) -> None:
+    """Real zones are apart from the start, so nodes get the time to learn their new distance."""
+    relay = store.network.relay
+    was_near, relay.round_trip_ms = relay.round_trip_ms == 0, round_trip_ms
+    if was_near and isinstance(store, Ringleader):
+        time.sleep(LEARNING_S)
+
+
 def measure_store(kind: type[Ringleader | Etcd], options: argparse.Namespace) -> dict[tuple[int, Load], Result]:
     for _ in range(ATTEMPTS):
         with new_network() as network:
             store, results = kind(network, options), {}
             for round_trip, load in product(ROUND_TRIPS_MS, LOADS):
-                network.relay.round_trip_ms = round_trip
+                set_round_trip(store, round_trip)
                 commands = {store.zones[place]: store.clients(load, store.zones[place]) for place in load.places}
+                if kind is Ringleader and load.through_fronts and len(commands) == 1:
+                    # Not counted: for its first 2 s, a front expects that the other one still writes.
+                    measure(store, load.name, commands, CLIENTS, KEYS)
                 results[round_trip, load] = measure(store, load.name, commands, CLIENTS // len(commands), KEYS)
                 if store.leader() != store.zones[0]:
                     print(f"the leader has moved during {load.name!r} at {round_trip} ms; discarding this cluster", file=sys.stderr)
@@ -481,7 +494,7 @@ def print_table(results: Results) -> None:
 def count_in_each_zone(store: Ringleader | Etcd, count: Count) -> list[float]:
     """The mean time of the operation in round trips, with the leader's zone first."""
     leader = store.leader_for(count.way)
-    store.network.relay.round_trip_ms = store.options.round_trip
+    set_round_trip(store, store.options.round_trip)
     commands = [{zone: store.counted_clients(count, zone)} for zone in places(leader)]
     results = [measure(store, str(count), each, count.clients, COUNTED_KEYS) for each in commands]
     if store.leader_for(count.way) != leader:
