@@ -193,7 +193,10 @@ impl Context {
             }
             return;
         }
-        match self.network.delays(&mut self.random, from, to) {
+        let [first, second] = self.network.delays(&mut self.random, from, to);
+        // A node forwards a request on a client's kind of stream, which delivers nothing twice. Only a retry repeats a write (P29).
+        let is_request = matches!(event, WorldEvent::Request { .. });
+        match [first, second.filter(|_| !is_request)] {
             [Some(delay), Some(again)] => {
                 self.after(delay, event.clone());
                 self.after(again, event);
