@@ -40,8 +40,14 @@ async fn check_keys(client: &Client) -> Result<()> {
 
 /// Flips a bit in each copy of a key's value in these files. Returns whether there was one.
 fn rot(path: &Path, number: u64) -> Result<bool> {
+    each_copy(path, number, |file, at| file.write_all_at(b"w", at))
+}
+
+/// Calls `visit` with a place in each copy of a key's value. Returns whether there was one.
+fn each_copy(path: &Path, number: u64, visit: fn(&File, u64) -> std::io::Result<()>) -> Result<bool> {
     if path.is_dir() {
-        return fs::read_dir(path)?.try_fold(false, |found, entry| Ok(rot(&entry?.path(), number)? || found));
+        let look = |found, entry: std::io::Result<fs::DirEntry>| Ok(each_copy(&entry?.path(), number, visit)? || found);
+        return fs::read_dir(path)?.try_fold(false, look);
     }
     let mut file = match File::options().read(true).write(true).open(path) {
         // The node renames and removes segments while it runs.
@@ -55,7 +61,7 @@ fn rot(path: &Path, number: u64) -> Result<bool> {
         .filter(|(_, found)| *found == start.as_bytes())
         .map(|it| it.0)
         .collect();
-    places.iter().try_for_each(|at| file.write_all_at(b"w", at + start.len() as u64))?;
+    places.iter().try_for_each(|at| visit(&file, at + start.len() as u64))?;
     Ok(!places.is_empty())
 }
 
@@ -163,12 +169,17 @@ async fn a_node_whose_engine_fails_on_rot_repairs_itself() -> Result<()> {
         for _ in 0..8 {
             client.put("filler", "f".repeat(400_000), Condition::None).await?;
         }
-        verify(&playground, &nodes, 0)?;
+        // A verification begins with a checkpoint. If that lacked the value, the next start would write it again, and keep it in the cache.
+        await_condition("a checkpoint has the long value", || {
+            let is_stored = each_copy(&nodes[0].data_dir.join("state"), KEYS, |_, _| Ok(()))?;
+            verify(&playground, &nodes, 0)?;
+            Ok(is_stored)
+        })?;
         playground.kill(&nodes[0])?;
         playground.await_restart(&nodes[0])?;
         await_health(&client).await?;
         let nodes = playground.of(Role::Storaged)?;
-        // The rebuild needs a checkpoint since the start, and a verification begins with one.
+        // The rebuild needs a checkpoint since the start.
         verify(&playground, &nodes, 0)?;
         rot_store(&nodes[0], KEYS)?;
         insist(|| client.put("long", "short", Condition::None)).await?;
