@@ -40,7 +40,7 @@ VALUE_BYTES = 256
 COUNTED_KEYS = 128
 ATTEMPTS = 3
 WAIT_MAX_S = 60
-# P79 (far nodes): a node measures once a second while a line is quiet, and takes the least of eight.
+# P79 (far nodes): a node measures once a second, and takes the least of eight.
 LEARNING_S = 12
 POLL_INTERVAL_S = 0.05
 # The zone of this script. Nothing else is in it, so the relay delays its probes.

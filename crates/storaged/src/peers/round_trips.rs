@@ -23,6 +23,8 @@ impl PeerStreams {
             let measured = |peer: &NodeId| Some((*peer, self.outboxes.get(*peer)?.round_trip()?));
             let now: BTreeMap<NodeId, Duration> = partners.iter().filter_map(measured).collect();
             let before = self.reports.round_trips.replace(now.clone());
+            let is_distant = |peer: &NodeId| self.outboxes.get(*peer).is_some_and(|outbox| outbox.is_distant());
+            self.reports.round_trips.set_distant(partners.iter().copied().filter(is_distant).collect());
             // A gauge can't be removed.
             for peer in now.keys().chain(before.keys().filter(|peer| !now.contains_key(peer))) {
                 let seconds = now.get(peer).map_or(f64::NAN, Duration::as_secs_f64);

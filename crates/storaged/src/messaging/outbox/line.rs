@@ -9,6 +9,7 @@
 use replcore::RecentDelay;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+use wire::timing::DISTANT_FROM;
 use wire::v1;
 
 /// The bytes of one long batch are a sign of life for at most this long. They don't show that the peer receives anything.
@@ -44,6 +45,9 @@ pub(super) struct Line {
     bytes_at_question: u64,
     /// The oldest first.
     round_trips: VecDeque<Duration>,
+    /// The number of all answered questions, also on a busy line, and the least of their round trips.
+    answers: usize,
+    quickest_answer: Duration,
 }
 
 /// An unanswered question for the peer's time.
@@ -71,6 +75,8 @@ impl Default for Line {
             question: None,
             bytes_at_question: 0,
             round_trips: VecDeque::new(),
+            answers: 0,
+            quickest_answer: Duration::MAX,
         }
     }
 }
@@ -99,9 +105,9 @@ impl Line {
         self.note_wait(now, Duration::from_millis(batch.waited_ms.into()));
         let is_answered =
             |open: &mut Question| batch.clock_answer.as_ref().is_some_and(|it| it.question == open.number);
-        if let Some(question) = self.question.take_if(is_answered)
-            && self.bytes - question.bytes_before < QUIET_BYTES_MAX
-        {
+        let Some(question) = self.question.take_if(is_answered) else { return };
+        (self.answers, self.quickest_answer) = (self.answers + 1, self.quickest_answer.min(now - question.asked));
+        if self.bytes - question.bytes_before < QUIET_BYTES_MAX {
             self.round_trips.push_back(now - question.asked);
             self.round_trips.drain(..self.round_trips.len().saturating_sub(ROUND_TRIPS));
         }
@@ -166,6 +172,12 @@ impl Line {
     pub(super) fn round_trip(&self) -> Option<Duration> {
         self.round_trips.iter().min().copied().filter(|_| self.round_trips.len() == ROUND_TRIPS)
     }
+
+    /// P103 (early answers): whether a round trip costs more than one more message. That is also so if the line has never been quiet,
+    /// and each answer has waited in its queue.
+    pub(super) fn is_distant(&self) -> bool {
+        self.answers >= ROUND_TRIPS && self.round_trip().unwrap_or(self.quickest_answer) > DISTANT_FROM
+    }
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -221,19 +233,37 @@ mod tests {
         assert_eq!(line.delay_ms(at(3_020)), 0, "the peer was paused");
     }
 
+    /// Asks for the time so many times, each after so many bytes. The answers take `ms`.
+    fn ask(line: &mut Line, times: u64, ms: u64, bytes: usize) {
+        for question in 1..=times {
+            let asked = line.batch_heard + Duration::from_secs(1);
+            line.count(bytes);
+            line.on_question(asked, question);
+            let clock_answer = Some(v1::ClockAnswer { question, ..Default::default() });
+            line.on_batch(asked + Duration::from_millis(ms), &v1::PeerBatch { clock_answer, ..Default::default() });
+        }
+    }
+
+    /// Guards P103 (early answers) against a node that starts under load, and never learns that its peers are in other zones.
+    #[test]
+    fn a_line_that_was_never_quiet_knows_its_distance() {
+        let (mut line, _) = working_line();
+        let mut is_distant_after = |times, ms| {
+            ask(&mut line, times, ms, 1 << 20);
+            line.is_distant()
+        };
+        assert_eq!(
+            [(7, 20), (1, 20), (1, 0), (50, 20)].map(|(n, ms)| is_distant_after(n, ms)),
+            [false, true, false, false]
+        );
+    }
+
     /// Guards P79 (far nodes) against a node that looks far because of its own writes, or because it is busy at times.
     #[test]
     fn the_round_trip_leaves_queues_out() {
-        let (mut line, at) = working_line();
-        let mut second = 0;
+        let (mut line, _) = working_line();
         let mut measure = |times: u64, ms: u64, bytes: usize| {
-            for _ in 0..times {
-                second += 1;
-                line.count(bytes);
-                line.on_question(at(second * 1_000), second);
-                let clock_answer = Some(v1::ClockAnswer { question: second, ..Default::default() });
-                line.on_batch(at(second * 1_000 + ms), &v1::PeerBatch { clock_answer, ..Default::default() });
-            }
+            ask(&mut line, times, ms, bytes);
             line.round_trip().map(millis)
         };
         assert_eq!(measure(7, 300, 0), None);

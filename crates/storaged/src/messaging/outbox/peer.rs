@@ -325,6 +325,11 @@ impl PeerOutbox {
         self.state.lock().line.round_trip()
     }
 
+    /// See [`Line::is_distant`].
+    pub(crate) fn is_distant(&self) -> bool {
+        self.state.lock().line.is_distant()
+    }
+
     /// `None` while no stream is up.
     pub(crate) fn delivery_period(&self) -> Option<DeliveryPeriod> {
         let state = self.state.lock();

@@ -1,10 +1,9 @@
 //! P79 (far nodes): the round trips to other nodes. A heartbeat contains only those that have changed noticeably.
 
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::NodeId;
-use wire::timing::DISTANT_FROM;
 use wire::v1;
 
 /// A change is noticeable if it exceeds this time, and an eighth.
@@ -18,6 +17,7 @@ struct State {
     measured: BTreeMap<NodeId, Duration>,
     /// What this session has sent.
     sent: BTreeMap<NodeId, Duration>,
+    distant: BTreeSet<NodeId>,
 }
 
 impl RoundTrips {
@@ -28,12 +28,16 @@ impl RoundTrips {
 
     /// P103 (early answers): whether a round trip to this node costs more than one more message.
     pub(crate) fn is_distant(&self, node: NodeId) -> bool {
-        self.0.lock().measured.get(&node).is_some_and(|round_trip| *round_trip > DISTANT_FROM)
+        self.0.lock().distant.contains(&node)
+    }
+
+    pub(crate) fn set_distant(&self, nodes: BTreeSet<NodeId>) {
+        self.0.lock().distant = nodes;
     }
 
     /// The changes since the last call.
     pub(crate) fn take(&self) -> Vec<v1::RoundTrip> {
-        let State { measured, sent } = &mut *self.0.lock();
+        let State { measured, sent, .. } = &mut *self.0.lock();
         let mut changes = Vec::new();
         for (peer, time) in measured {
             if sent.get(peer).is_none_or(|sent| sent.abs_diff(*time) > CHANGE_MIN.max(*sent / 8)) {
