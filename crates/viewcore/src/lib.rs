@@ -50,6 +50,7 @@ pub mod failure_detector;
 pub mod heartbeats;
 pub mod history;
 mod hosts;
+mod lapses;
 pub mod leader;
 mod lost_changes;
 pub mod notes;

@@ -19,6 +19,7 @@
 //! node that has a working link.
 
 use crate::cluster_state::{self, ClusterState};
+use crate::lapses::Lapses;
 use crate::stalls::{Activity, Stalls};
 use crate::words::list;
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,6 +106,7 @@ pub struct Symptoms {
 #[derive(Clone, Debug, Default)]
 pub struct Sicknesses {
     charts: BTreeMap<NodeId, Chart>,
+    pub(crate) lapses: Lapses,
 }
 
 /// The health record of one node.
@@ -220,8 +222,9 @@ impl Sicknesses {
         } else {
             0
         };
+        let lossy = self.lapses.review(state.nodes().filter(|node| node.alive).map(|node| node.id), now_ms);
         for (node, chart) in &mut self.charts {
-            let activity = if !state.is_alive(*node) || chart.grave(now_ms).is_some() {
+            let activity = if !state.is_alive(*node) || chart.grave(now_ms).is_some() || lossy.contains(node) {
                 Activity::Stopped
             } else if chart.write_ms >= CRAWLING_WRITE_MS.max(CRAWLING_FACTOR * usual_ms) {
                 Activity::Crawling

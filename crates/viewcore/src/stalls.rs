@@ -1,7 +1,7 @@
 //! P55 (slow disks): a node that stops working for a moment, again and again.
 //!
-//! A **stall** is a time in which one process of a node is of no use: it is silent, its sickness puts it out, or its disk alone is
-//! very slow. Each one makes clients wait until the node's partitions have other primaries.
+//! A **stall** is a time in which one process of a node is of no use: it is silent, its sickness puts it out, or its disk or its
+//! line alone is very bad. Each one makes clients wait until the node's partitions have other primaries.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,7 @@ pub(crate) enum Activity {
     Working,
     /// Its disk is far slower than those of the others.
     Crawling,
-    /// The node is dead in the view, or gravely sick.
+    /// The node is dead in the view or gravely sick, or has had many [lapses](crate::lapses).
     Stopped,
 }
 

@@ -279,6 +279,7 @@ impl Leader {
                 let silent_peers = std::mem::take(&mut heartbeat.silent_peers);
                 let is_urgent =
                     !silent_peers.is_empty() || heartbeat.serving.iter().any(|serving| serving.filled.is_some());
+                self.sicknesses.lapses.report(node, &silent_peers);
                 if heartbeat.unanswered_ms <= UNANSWERED_MAX_MS {
                     self.detector.heartbeat(node, silent_peers, now_ms);
                 }

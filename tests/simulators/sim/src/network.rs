@@ -39,6 +39,8 @@ pub(crate) struct Network {
     marks: BTreeMap<(Endpoint, Endpoint), u64>,
     /// A machine that is, or was, far from the others, and its extra delay in each direction.
     far: Option<(usize, Micros)>,
+    /// A machine whose lines lose packets. TCP repeats them, so the ends of such a line are only silent for moments.
+    pub(crate) lossy: Option<usize>,
     /// P78 (slow is not dead): what a node's pings would show about the line to each peer.
     slow: BTreeMap<(Endpoint, Endpoint), RecentDelay>,
 }
@@ -69,6 +71,7 @@ impl Network {
             shared_until: 0,
             marks: BTreeMap::new(),
             far: None,
+            lossy: None,
             slow,
         }
     }

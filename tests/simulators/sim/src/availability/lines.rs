@@ -3,6 +3,7 @@
 //! 1. All lines are so thin that one long value takes up to 850 ms. Doing nothing would keep serving. So no primary is replaced, and no
 //!    value crosses a line twice.
 //! 2. One machine is far from the others, with a short break. It soon leads nothing, and the break doesn't change that.
+//! 3. P55 (slow disks): the lines of another machine lose packets. It soon leads nothing either.
 
 use super::plan::Load;
 use super::scene::Finding;
@@ -19,7 +20,9 @@ const FAR_ONE_WAY: Micros = 50 * MS;
 const RELIEVED_AT: Micros = FAR_FROM + 8 * SECOND;
 const BREAK: std::ops::Range<Micros> = RELIEVED_AT..RELIEVED_AT + 6 * SECOND;
 const FAR_UNTIL: Micros = BREAK.end + 2 * SECOND;
-const OVER_AT: Micros = FAR_UNTIL + SECOND;
+const LOSSY_FROM: Micros = FAR_UNTIL + SECOND;
+/// Two whole periods of lapses have passed.
+const OVER_AT: Micros = LOSSY_FROM + 32 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Lines {
@@ -60,6 +63,9 @@ impl Lines {
         }
         let is_far = (FAR_FROM..FAR_UNTIL).contains(&lasted) && !BREAK.contains(&lasted);
         ctx.network.move_away(self.far_machine, if is_far { FAR_ONE_WAY } else { 0 });
+        if lasted >= LOSSY_FROM {
+            return self.lose_packets(world, lasted + SECOND >= OVER_AT);
+        }
         if viewleaders.failovers() > self.failovers {
             return Err("a primary was replaced, although all nodes work and all lines move".to_owned());
         }
@@ -74,6 +80,18 @@ impl Lines {
         let far_node = ctx.disks[self.far_machine].id;
         match viewleaders.state().configurations().find(|(_, it)| !may_lead && it.primary() == far_node) {
             Some((partition, _)) => Err(format!("the far machine {} leads {partition}", self.far_machine)),
+            None => Ok(()),
+        }
+    }
+
+    fn lose_packets(&self, world: &mut World, is_over: bool) -> Finding {
+        let (ctx, viewleaders) = (&mut world.ctx, &world.viewleaders);
+        let machine = (self.far_machine + 1) % ctx.plan.founders;
+        ctx.network.lossy = (!is_over).then_some(machine);
+        // Of two nodes, neither is to blame.
+        let may_lead = !is_over || ctx.plan.founders < 3 || ctx.plan.replication < 2;
+        match viewleaders.state().configurations().find(|(_, it)| !may_lead && it.primary() == ctx.disks[machine].id) {
+            Some((partition, _)) => Err(format!("machine {machine} loses packets, and leads {partition}")),
             None => Ok(()),
         }
     }

@@ -221,7 +221,10 @@ fn serving(replica: &Replica, terms: &BTreeMap<PartitionId, Term>) -> Serving {
 fn silent_peers(ctx: &mut Context, machine: usize, id: NodeId) -> BTreeSet<NodeId> {
     let Some(view) = ctx.disks[machine].view.clone() else { return BTreeSet::new() };
     let alive = view.nodes.values().filter(|node| node.alive).map(|node| node.id).collect();
-    let is_silent = |peer: &NodeId| !answers(ctx, machine, *peer) || !ctx.healed && ctx.random.chance(20);
+    let is_silent = |peer: &NodeId| {
+        let is_lossy = ctx.network.lossy.is_some_and(|it| it == machine || ctx.machine_of.get(peer) == Some(&it));
+        !answers(ctx, machine, *peer) || !ctx.healed && ctx.random.chance(if is_lossy { 400 } else { 20 })
+    };
     watched_by(id, &alive).filter(is_silent).collect()
 }
 
