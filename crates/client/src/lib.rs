@@ -46,6 +46,8 @@ mod under_locks;
 pub mod ranges {
     pub use crate::keys::pager::Pager;
     pub use crate::keys::ranges::{RangeReader, Source};
+    pub use crate::keys::snapshot::NextPage;
+    pub use crate::keys::unchanged::Unchanged;
 }
 
 pub use admin::audit::Denial;
@@ -58,7 +60,7 @@ pub use admin::status::{ClusterStatus, MemberStatus, NodeStatus, TrafficSecond, 
 pub use admin::top_partitions::{PartitionSurvey, TopPartition, TopPartitions};
 pub use admin::verification::{CompactReply, Repair, Verification, VerifyProgress};
 pub use coordination::{
-    BootInstant, Coordination, HeldLock, Lease, LeaseStatus, LockObserver, LockRequest, LockStatus,
+    BootInstant, Coordination, HeldLock, Lease, LeaseStatus, LockObserver, LockRequest, LockStatus, Renewed,
 };
 pub use error::{Error, Unanswered, UnansweredCause};
 pub use keys::cache::Cache;

@@ -7,13 +7,15 @@ use crate::node::Node;
 use crate::operation::{Operation, answer_bytes_max, is_repeatable_read, writes_namespace};
 use crate::response::{Failure, Response, ResponseSlot};
 use daemon::gate::Principal;
+use parking_lot::Mutex;
 use replcore::Answer;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use types::access::Action;
-use types::{Condition, Epoch, ErrorCode, NodeId, RequestId, Stamp, namespaces};
+use types::{Condition, Epoch, ErrorCode, NodeId, PartitionId, RequestId, Stamp, Transaction, idempotency, namespaces};
 use wire::requests::ClientOperation;
 use wire::retries::{AttemptOutcome, settles_lost_attempts};
 
@@ -29,6 +31,8 @@ pub struct Dispatcher {
     client: u64,
     counter: AtomicU64,
     hot_keys: HotKeys,
+    /// P113 (idempotency keys): a hash tag of each partition that has been a home.
+    pub(crate) tags: Mutex<HashMap<PartitionId, u32>>,
 }
 
 /// How long a front's client waits.
@@ -51,11 +55,13 @@ pub struct Answered {
     pub result: Result<Answer, Failure>,
     /// Keep this until the answer has left.
     pub memory: Held,
+    /// P113 (idempotency keys): this is the answer to an earlier request.
+    pub is_repeated: bool,
 }
 
 impl From<Failure> for Answered {
     fn from(failure: Failure) -> Answered {
-        Answered { node: NodeId(0), result: Err(failure), memory: CALLS.take(0) }
+        Answered { node: NodeId(0), result: Err(failure), memory: CALLS.take(0), is_repeated: false }
     }
 }
 
@@ -68,6 +74,7 @@ impl Dispatcher {
             client,
             counter: AtomicU64::new(0),
             hot_keys: HotKeys::default(),
+            tags: Mutex::default(),
         }
     }
 
@@ -85,7 +92,13 @@ impl Dispatcher {
             principal.log_denial(namespaces::READ_ONLY);
             return Failure::new(ErrorCode::Refused, namespaces::READ_ONLY).into();
         }
-        let _running = self.choose_home(principal, &mut operation);
+        let _running = match &mut operation {
+            // P76 (ranges in transactions): only the home checks them.
+            ClientOperation::Transact(transaction, _, _, ranges, ..) if ranges.is_empty() => {
+                self.choose_home(principal, transaction)
+            }
+            _ => None,
+        };
         let _request_memory = REQUESTS.take(operation.bytes());
         let began = Instant::now();
         let (deadline, mut backoff) = (began + patience.answer, Backoff::until(began + patience.retries));
@@ -104,12 +117,13 @@ impl Dispatcher {
             let (slot, response) = ResponseSlot::new(reserves);
             self.node.attempt(principal, operation.clone(), deadline - Instant::now(), slot).await;
             let (Response { node, result }, memory) = response.await;
+            let answered = |result| Answered { node, result, memory, is_repeated: false };
             let mut failure = match result {
                 Ok(answer) if may_be_done && !settles_lost_attempts(&operation, attempt_outcome(&answer)) => {
                     let failure = Failure::new(Unknown, "the first attempt was not answered; read the key");
-                    return Answered { node, result: Err(failure), memory };
+                    return answered(Err(failure));
                 }
-                Ok(answer) => return Answered { node, result: Ok(answer), memory },
+                Ok(answer) => return answered(Ok(answer)),
                 Err(failure) => failure,
             };
             // There is nothing that a read could have done.
@@ -132,7 +146,7 @@ impl Dispatcher {
             let gives_up = patience.is_optional && !may_be_done;
             if !is_momentary || gives_up || !self.pause(&mut backoff, &mut epoch).await {
                 let code = if may_be_done { Unknown } else { failure.code };
-                return Answered { node, result: Err(Failure { code, ..failure }), memory };
+                return answered(Err(Failure { code, ..failure }));
             }
         }
     }
@@ -156,10 +170,9 @@ impl Dispatcher {
     }
 
     /// The first key chooses a transaction's home, so a condition that always holds can move it.
-    fn choose_home(&self, principal: &Principal, operation: &mut ClientOperation) -> Option<Box<Running<'_>>> {
-        let ClientOperation::Transact(transaction, _, _, ranges, ..) = operation else { return None };
-        // P76 (ranges in transactions): only the home checks them.
-        if !ranges.is_empty() {
+    pub(crate) fn choose_home(&self, principal: &Principal, transaction: &mut Transaction) -> Option<Box<Running<'_>>> {
+        // P113 (idempotency keys): it was chosen before the records got their names.
+        if idempotency::is_record(transaction.first_key()?) {
             return None;
         }
         let mut running = self.hot_keys.begin(transaction)?;
@@ -232,7 +245,7 @@ mod tests {
     use futures::future::BoxFuture;
     use std::collections::BTreeSet;
     use std::sync::Mutex;
-    use types::{ClusterId, FencingToken, Mutation, MutationKind, PartitionCount, PartitionId, View};
+    use types::{ClusterId, FencingToken, Mutation, MutationKind, PartitionCount, View};
 
     /// Gives these answers in turn, the last one for ever, and remembers what it was asked.
     struct Scripted {

@@ -4,7 +4,7 @@
 //! IDs, stamps, memory for the answer, retries, and honest outcomes. It is the only retry loop of the node. gRPC clients
 //! retry by themselves, so their requests skip it.
 //!
-//! [`Dispatcher::range_reader`] lists, counts and pages through ranges with such calls.
+//! [`Dispatcher::call_once`] is for a request that its client may repeat. [`Dispatcher::range_reader`] lists, counts and pages through ranges with such calls.
 //!
 //! The node is behind the trait [`Node`], and makes one attempt at a time.
 
@@ -16,6 +16,7 @@ mod held_body;
 mod hot_keys;
 pub mod memory;
 mod node;
+mod once;
 mod operation;
 mod ranges;
 mod response;
@@ -26,6 +27,7 @@ pub use cluster_client::ClusterClient;
 pub use database::Database;
 pub use held_body::HeldBody;
 pub use node::{KeyCount, Node, Peer, Status};
+pub use once::{Idempotency, ReusedKey};
 pub use operation::{Operation, answer_bytes_max, is_repeatable_read};
 pub use replcore::{Answer, KeyState, KeyVersion};
 pub use response::{Failure, Response, ResponseSlot, answer_bytes};

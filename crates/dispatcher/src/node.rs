@@ -4,6 +4,7 @@ use crate::database::Database;
 use crate::response::ResponseSlot;
 use daemon::gate::Principal;
 use futures::future::BoxFuture;
+use replcore::VersionOffset;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,11 @@ pub trait Node: Send + Sync {
 
     /// P30 (agreed time): milliseconds since 1970. 0 until the node is accepted.
     fn now_ms(&self) -> u64;
+
+    /// P34 (versions after a restore).
+    fn version_offset(&self) -> VersionOffset {
+        VersionOffset::default()
+    }
 
     /// Checks the principal's permissions, and sends the operation to its partition's primary, once. Resolves when it is on its way.
     fn attempt<'a>(

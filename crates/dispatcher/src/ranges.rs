@@ -25,8 +25,7 @@ impl Dispatcher {
         principal: Principal,
         patience: impl Fn() -> Patience + Send + Sync + 'static,
     ) -> Result<RangeReader, Failure> {
-        let not_accepted = || Failure::new(ErrorCode::Unavailable, "no viewleader has accepted this node yet");
-        let first_view = self.node.status().ok_or_else(not_accepted)?.view;
+        let first_view = self.node.status().ok_or_else(Failure::not_accepted)?.view;
         let source = ThroughDispatcher { dispatcher: self.clone(), principal, patience, first_view };
         Ok(RangeReader::new(source).hiding_namespaces())
     }

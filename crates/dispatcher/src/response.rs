@@ -34,6 +34,10 @@ impl Failure {
         Failure { code, message: message.into(), epoch: Epoch(0), primary: None, stamp: Stamp(0) }
     }
 
+    pub(crate) fn not_accepted() -> Failure {
+        Failure::new(ErrorCode::Unavailable, "no viewleader has accepted this node yet")
+    }
+
     pub(crate) fn no_memory() -> Failure {
         Failure::new(ErrorCode::Overloaded, "the node has no memory left for replies")
     }

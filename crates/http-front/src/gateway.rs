@@ -6,11 +6,12 @@ use super::principals::denial;
 use super::turns;
 use axum::body::Body;
 use axum::extract::{FromRequest, Request};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use client::ranges::RangeReader;
+use daemon::connections::files_max;
 use daemon::gate::Principal;
 use dispatcher::{Answer, Answered, Dispatcher, Operation, Patience, Status, answer_bytes};
 use percent_encoding::percent_decode_str;
@@ -29,6 +30,8 @@ pub(super) const PATIENCE: Patience =
 const LISTINGS_MAX: usize = 4;
 /// View changes that wait at the same time. More are refused.
 const VIEW_CHANGES_MAX: usize = 8;
+/// Watches, and requests that wait for a lock.
+const LONG_REQUESTS_MAX: usize = 10_000;
 /// The longest body of a GET.
 const CONTEXT_BYTES_MAX: usize = 64 << 10;
 
@@ -40,6 +43,8 @@ pub(super) struct Gateway {
     pub(super) snapshots: Semaphore,
     /// Each waits until all data has moved.
     pub(super) view_changes: Arc<Semaphore>,
+    /// Their connections have left their places at the listener.
+    pub(super) long_requests: Arc<Semaphore>,
 }
 
 impl Gateway {
@@ -49,6 +54,7 @@ impl Gateway {
             listings: Semaphore::new(LISTINGS_MAX),
             snapshots: Semaphore::new(LISTINGS_MAX),
             view_changes: Arc::new(Semaphore::new(VIEW_CHANGES_MAX)),
+            long_requests: Arc::new(Semaphore::new(LONG_REQUESTS_MAX.min(files_max() / 2))),
         }
     }
 
@@ -87,7 +93,11 @@ impl Gateway {
         {
             body["address"] = other.http_address.clone().into();
         }
-        answer(status, body)
+        let mut answer = answer(status, body);
+        if response.is_repeated {
+            answer.headers_mut().insert(super::idempotency::REPEATED, HeaderValue::from_static("true"));
+        }
+        answer
     }
 
     /// The key is not as the client expected. `version` is the one that it has.
@@ -150,7 +160,8 @@ pub(super) fn client_failure(method: &str, error: &client::Error) -> Response {
     let code = match error {
         client::Error::NotDone { code, .. } => *code,
         client::Error::Invalid(_) => ErrorCode::Invalid,
-        client::Error::Unknown { .. } => ErrorCode::Unknown,
+        client::Error::Unknown { .. } | client::Error::CoordinationUnknown { .. } => ErrorCode::Unknown,
+        client::Error::LeaseGone { message } => return refusal(StatusCode::GONE, method, message),
         _ => ErrorCode::Unavailable,
     };
     refusal(status_of(code), method, &error.to_string())

@@ -112,17 +112,14 @@ pub(super) struct Listed {
     pub(super) limit: Option<usize>,
     pub(super) descending: bool,
     pub(super) keys_only: bool,
+    /// `first`, or the `next` of the page before.
+    pub(super) page: Option<String>,
 }
 
 /// # Errors
 /// One line that says what is wrong with the body, and what it should look like.
 pub(super) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8], example: &str) -> Result<T, String> {
-    let wrong = |why: String| format!("the body is not understood: {why}; send {example}");
-    // serde_json would take an array for the fields in their order.
-    if !body.trim_ascii_start().starts_with(b"{") {
-        return Err(wrong("it is not a JSON object".to_owned()));
-    }
-    serde_json::from_slice(body).map_err(|error| wrong(error.to_string()))
+    client::json::object(body).map_err(|why| format!("the body is not understood: {why}; send {example}"))
 }
 
 /// A program sends null if it has found no value or version. It does not mean to write without a condition.

@@ -3,11 +3,12 @@
 use super::answer::bad_request;
 use super::conditions::{self, etag, is_known};
 use super::gateway::{Gateway, TextBody, client_failure};
+use super::idempotency::IdempotencyKey;
 use super::input::{DeleteBody, PutBody, bytes_of, parse};
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use client::{Coordination, Error};
+use client::Error;
 use daemon::gate::Principal;
 use dispatcher::{Answer, Operation};
 use serde_json::{Value, json};
@@ -20,6 +21,7 @@ pub(super) async fn write(
     Extension(principal): Extension<Principal>,
     Path(key): Path<String>,
     headers: HeaderMap,
+    once: IdempotencyKey,
     TextBody(body): TextBody,
 ) -> Response {
     let example = r#"{"value": "…"}, and optionally "ttl_ms": 5000 or "lease": 7, and "fence": "LOCK:TOKEN""#;
@@ -56,8 +58,11 @@ pub(super) async fn write(
         Some(lifetime) => MutationKind::PutExpiring { value, lifetime },
         None => MutationKind::Put(value),
     };
-    let response =
-        gateway.call(&principal, Operation::Mutate(Mutation { key: key.into(), kind, condition, fence })).await;
+    let put = Operation::Mutate(Mutation { key: key.into(), kind, condition, fence });
+    let response = match gateway.write(&principal, (once, &body), put).await {
+        Ok(response) => response,
+        Err(reused) => return reused,
+    };
     match &response.result {
         Ok(Answer::Written { outcome: written, .. }) => {
             let (status, message) = match written.replaced {
@@ -75,9 +80,7 @@ pub(super) async fn write(
 
 /// At protocol level 0.7, a partition accepts any lease. If that one has ended, the key loses its old value, and then the new one.
 async fn check_lease(gateway: &Gateway, principal: &Principal, lease: LeaseId) -> Result<(), Error> {
-    const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
-    let leaders = gateway.dispatcher.cluster.leaders(principal.sender()).await?;
-    match Coordination::through(leaders, PATIENCE)?.lease(lease).await {
+    match gateway.dispatcher.cluster.coordination(principal.sender()).await?.lease(lease).await {
         Ok(None) => Err(Error::Invalid(format!("lease {} has ended or never existed; grant a new one", lease.0))),
         // It exists, and belongs to another user.
         Ok(Some(_)) | Err(Error::NotDone { code: ErrorCode::Refused, .. }) => Ok(()),
@@ -124,6 +127,7 @@ pub(super) async fn delete(
     Extension(principal): Extension<Principal>,
     Path(key): Path<String>,
     headers: HeaderMap,
+    once: IdempotencyKey,
     TextBody(body): TextBody,
 ) -> Response {
     let DeleteBody { if_version, if_value, fence, .. } = match parse(&body, r#"{"fence": "LOCK:TOKEN"}, or nothing"#) {
@@ -138,7 +142,10 @@ pub(super) async fn delete(
     };
     let is_conditional = condition != Condition::None;
     let delete = Mutation { key: key.into(), kind: MutationKind::Delete, condition, fence };
-    let response = gateway.call(&principal, Operation::Mutate(delete)).await;
+    let response = match gateway.write(&principal, (once, &body), Operation::Mutate(delete)).await {
+        Ok(response) => response,
+        Err(reused) => return reused,
+    };
     match &response.result {
         Ok(Answer::Written { outcome: written, .. }) => {
             let body = json!({ "doesExist": true, "message": "Deleted successfully", "version": written.version.0 });

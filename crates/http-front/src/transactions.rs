@@ -1,10 +1,12 @@
 //! `POST /kvs/transactions`: several keys change together, or none does. [`client::json`] has the words.
 
 use super::answer::bad_request;
-use super::gateway::{Gateway, TextBody};
+use super::gateway::{Gateway, TextBody, client_failure};
+use super::idempotency::IdempotencyKey;
 use axum::extract::{Extension, State};
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{Response, Result};
+use client::json::TransactionRequest;
 use daemon::gate::Principal;
 use dispatcher::{Answer, Operation};
 use serde_json::json;
@@ -14,19 +16,24 @@ use types::{OnFailure, OperationResult};
 pub(super) async fn execute(
     State(gateway): State<Arc<Gateway>>,
     Extension(principal): Extension<Principal>,
+    once: IdempotencyKey,
     TextBody(body): TextBody,
-) -> Response {
-    let checked = client::json::transaction_request(&body, OnFailure::Cancel).and_then(|(transaction, on_failure)| {
-        transaction.check().map_err(|error| error.to_string())?;
-        Ok((transaction, on_failure))
-    });
-    let (transaction, on_failure) = match checked {
-        Ok(checked) => checked,
-        Err(error) => return bad_request("POST", &error),
+) -> Result<Response> {
+    let request = client::json::transaction_with_lists(&body, OnFailure::Cancel);
+    let TransactionRequest { mut transaction, on_failure, lists } = request.map_err(|why| bad_request("POST", &why))?;
+    let operation = if lists.is_empty() {
+        Operation::Transact(transaction.clone(), on_failure)
+    } else {
+        // The semaphore is never closed.
+        let _permit = gateway.snapshots.acquire().await;
+        let reader = gateway.range_reader("POST", &principal, &[])?;
+        let ranges = Box::pin(reader.depend_on(&mut transaction, &lists)).await;
+        Operation::TransactWithRanges(transaction.clone(), ranges.map_err(|error| client_failure("POST", &error))?)
     };
-    let response = gateway.call(&principal, Operation::Transact(transaction.clone(), on_failure)).await;
+    transaction.check().map_err(|error| bad_request("POST", &error.to_string()))?;
+    let response = gateway.write(&principal, (once, &body), operation).await?;
     let Ok(Answer::Transacted { outcome: transacted, durable_on, .. }) = &response.result else {
-        return gateway.failure("POST", &response);
+        return Ok(gateway.failure("POST", &response));
     };
     let (outcome, message) = match transacted.succeeded {
         true => ("done", "Executed successfully"),
@@ -46,5 +53,5 @@ pub(super) async fn execute(
         body["warning"] =
             r#"a step has failed, and the others were executed, because "all_or_nothing" is false"#.into();
     }
-    gateway.answer(StatusCode::OK, body, &response)
+    Ok(gateway.answer(StatusCode::OK, body, &response))
 }

@@ -1,8 +1,9 @@
 //! Shows, sets and removes the TTL of a key.
 
-use super::answer::{answer, bad_request};
+use super::answer::bad_request;
 use super::conditions;
 use super::gateway::{Gateway, TextBody};
+use super::idempotency::IdempotencyKey;
 use super::input::parse;
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, Method, StatusCode};
@@ -33,6 +34,7 @@ pub(super) async fn serve(
     Path(key): Path<String>,
     method: Method,
     headers: HeaderMap,
+    once: IdempotencyKey,
     TextBody(body): TextBody,
 ) -> Result<Response> {
     let (key, name) = (Bytes::from(key), method.as_str());
@@ -51,11 +53,11 @@ pub(super) async fn serve(
     let edit = edit.map(|edit| TransactionOperation::Edit { key: key.clone(), condition: Condition::None, edit });
     let then = edit.into_iter().chain([TransactionOperation::Inspect { key, value: Excerpt::Nothing }]).collect();
     let operation = Operation::Transact(Transaction { then, ..Transaction::default() }, OnFailure::Continue);
-    let response = gateway.call(&principal, operation).await;
+    let response = gateway.write(&principal, (once, &body), operation).await?;
     let Ok(Answer::Transacted { outcome, .. }) = &response.result else { return Ok(gateway.failure(name, &response)) };
     let Some(OperationResult::Inspected { lifetime, .. }) = outcome.results.last() else {
         return Ok(gateway.failure(name, &Answered { result: Ok(Answer::NotFound), ..response }));
     };
     let left = lifetime.map(|lifetime| lifetime.left_at(gateway.dispatcher.node.now_ms()));
-    Ok(answer(StatusCode::OK, client::json::ttl(Ttl::of_remaining(left))))
+    Ok(gateway.answer(StatusCode::OK, client::json::ttl(Ttl::of_remaining(left)), &response))
 }

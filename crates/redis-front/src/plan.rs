@@ -168,5 +168,6 @@ pub(crate) fn refused(error: EditError) -> Reply {
         EditError::HashTooLarge => "ERR hash exceeds maximum allowed size (10000 fields, 512 KiB)",
         EditError::MalformedHash => "ERR the key holds a malformed hash; delete or replace it",
         EditError::ReservedPrefix => RESERVED_PREFIX,
+        EditError::Repeated => "ERR the request was carried out before",
     })
 }

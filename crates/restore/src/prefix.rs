@@ -23,6 +23,11 @@ struct Present {
     version: Seq,
 }
 
+/// Only the restore of a whole cluster, or of a namespace, writes these.
+fn is_hidden(key: &[u8]) -> bool {
+    namespaces::contains(key) || types::idempotency::is_record(key)
+}
+
 impl Restore<'_> {
     /// With `deletes`, keys that were created after the point are deleted.
     ///
@@ -80,7 +85,7 @@ impl Restore<'_> {
         let mut lines = keys.all_lines();
         while let Some(line) = lines.try_next().await? {
             let is_right = match remaining.remove(&line.key) {
-                _ if namespaces::contains(&line.key) || line.lease().is_some() => true,
+                _ if is_hidden(&line.key) || line.lease().is_some() => true,
                 Some(present) => present.value_hash == tls::fingerprint(line.value.as_deref().unwrap_or_default()),
                 // Its TTL may have ended.
                 None => line.lifetime.is_some(),
@@ -125,7 +130,7 @@ impl Restore<'_> {
         let mut lines = keys.all_lines();
         while let Some(line) = lines.try_next().await? {
             let KeyLine { key, value, lifetime, .. } = &line;
-            if namespaces::contains(key) {
+            if is_hidden(key) {
                 continue;
             }
             let present = remaining.remove(key);

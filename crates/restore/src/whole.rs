@@ -26,6 +26,7 @@ use futures::stream::{StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use types::idempotency::is_record;
 use types::limits::numbers_unused_at;
 use types::namespaces::USED_NAMES;
 use types::{ErrorCode, FencingToken};
@@ -102,7 +103,7 @@ impl Restore<'_> {
             while let Some(line) = lines.try_next().await? {
                 match Name::of_key(&line.key) {
                     _ if line.lease().is_some() => counted.of_leases += 1,
-                    None if line.key == USED_NAMES => {}
+                    None if line.key == USED_NAMES || is_record(&line.key) => {}
                     None => counted.keys += 1,
                     Some((name, Part::Head)) => {
                         counted.namespaces.extend(line.value.and_then(|head| Summary::of_stored(&name, head)));
@@ -294,7 +295,7 @@ impl Restore<'_> {
                     continue;
                 }
                 None => {
-                    restored.keys += 1;
+                    restored.keys += u64::from(!is_record(&line.key));
                     !is_done
                 }
             };

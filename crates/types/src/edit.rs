@@ -46,6 +46,14 @@ pub enum Edit {
     Hash(HashEdit),
     /// Applies the inner edit, but is refused if the key holds a hash.
     UnlessHash(Box<Edit>),
+    /// P113 (idempotency keys): creates a [record](crate::idempotency). If it exists, the whole transaction is cancelled. Its result is
+    /// that of a put.
+    Once {
+        /// At the transaction's home, the encoded outcome of the transaction is added to this.
+        value: Bytes,
+        /// How long the record lives.
+        lifetime: Lifetime,
+    },
 }
 
 /// What an edit does to a hash.
@@ -148,6 +156,9 @@ pub enum EditError {
     /// The new string would be mistaken for a hash.
     #[error("a string cannot begin with the bytes that mark a hash")]
     ReservedPrefix = 8,
+    /// The record of [`Edit::Once`] exists.
+    #[error("a request with this idempotency key was carried out before")]
+    Repeated = 9,
 }
 
 impl EditError {
@@ -159,9 +170,10 @@ impl EditError {
     /// The error with this number, if there is one.
     pub fn from_number(number: u8) -> Option<EditError> {
         use EditError::{
-            HashTooLarge, MalformedHash, NotADecimal, NotAnInteger, Overflow, ReservedPrefix, TooLong, WrongType,
+            HashTooLarge, MalformedHash, NotADecimal, NotAnInteger, Overflow, Repeated, ReservedPrefix, TooLong,
+            WrongType,
         };
-        [NotAnInteger, NotADecimal, Overflow, TooLong, WrongType, HashTooLarge, MalformedHash, ReservedPrefix]
+        [NotAnInteger, NotADecimal, Overflow, TooLong, WrongType, HashTooLarge, MalformedHash, ReservedPrefix, Repeated]
             .into_iter()
             .find(|error| error.number() == number)
     }
@@ -172,6 +184,7 @@ impl Edit {
     pub fn bytes(&self) -> usize {
         match self {
             Edit::Set { value: bytes, .. } | Edit::Append(bytes) | Edit::Overwrite { bytes, .. } => bytes.len(),
+            Edit::Once { value, .. } => value.len(),
             Edit::Delete | Edit::Add(_) | Edit::AddDecimal(_) | Edit::Expire { .. } | Edit::Persist => 0,
             Edit::Hash(edit) => edit.bytes(),
             Edit::UnlessHash(edit) => edit.bytes(),
@@ -181,9 +194,9 @@ impl Edit {
     /// A lifetime that begins with the edit.
     pub fn lifetime(&self) -> Option<Lifetime> {
         match self {
-            Edit::Set { lifetime: NewLifetime::Begins(lifetime), .. } | Edit::Expire { lifetime, .. } => {
-                Some(*lifetime)
-            }
+            Edit::Set { lifetime: NewLifetime::Begins(lifetime), .. }
+            | Edit::Expire { lifetime, .. }
+            | Edit::Once { lifetime, .. } => Some(*lifetime),
             Edit::UnlessHash(edit) => edit.lifetime(),
             _ => None,
         }
@@ -192,7 +205,9 @@ impl Edit {
     /// As [`Edit::lifetime`], to change it.
     pub fn lifetime_mut(&mut self) -> Option<&mut Lifetime> {
         match self {
-            Edit::Set { lifetime: NewLifetime::Begins(lifetime), .. } | Edit::Expire { lifetime, .. } => Some(lifetime),
+            Edit::Set { lifetime: NewLifetime::Begins(lifetime), .. }
+            | Edit::Expire { lifetime, .. }
+            | Edit::Once { lifetime, .. } => Some(lifetime),
             Edit::UnlessHash(edit) => edit.lifetime_mut(),
             _ => None,
         }

@@ -12,7 +12,7 @@
 //! - [`expiry`]: values with a limited lifetime; [`clocks`]: what time it is, if some clocks may be wrong
 //! - [`operation`] and [`rebalance`]: what operators can change, and the moves of replicas that follow
 //! - [`caller`]: who sends a request; [`access`]: who may do what
-//! - [`namespaces`]: the keys that belong to etcd fronts
+//! - [`namespaces`]: the keys that belong to etcd fronts; [`idempotency`]: those that remember requests
 //! - [`receipt`]: how a client confirms its own reads
 //! - [`trust`]: whose certificates are accepted
 //! - [`log_mark`]: how far a storage node has got with its log
@@ -41,6 +41,7 @@ pub mod expiry;
 pub mod grant_question;
 pub mod hash;
 pub mod health;
+pub mod idempotency;
 pub mod ids;
 pub mod limits;
 pub mod log_mark;

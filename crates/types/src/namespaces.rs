@@ -3,9 +3,6 @@
 //! They are ordinary keys, but together they are a log: changing one destroys a namespace, or silently undoes its writes. So tools
 //! for people leave them out, and only operators may write them.
 
-use crate::limits::KEY_BYTES_MAX;
-use bytes::Bytes;
-
 /// What they begin with. The namespace's name follows.
 pub const ROOT: &str = "_etcd/{";
 /// Why HTTP and Redis refuse to write them.
@@ -38,11 +35,4 @@ pub fn are_named_by(prefix: &[u8]) -> bool {
 /// Whether a list of the keys with `prefix` leaves this key out.
 pub fn is_hidden(key: &[u8], prefix: &[u8]) -> bool {
     contains(key) && !are_named_by(prefix)
-}
-
-/// The last of all possible keys of namespaces. A list skips them by continuing after it.
-pub fn last_key() -> Bytes {
-    let mut key = ROOT.as_bytes().to_vec();
-    key.resize(KEY_BYTES_MAX, u8::MAX);
-    key.into()
 }

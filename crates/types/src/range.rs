@@ -1,10 +1,10 @@
 //! Ranges of keys, and reads of a range in several partitions at once.
 
 use crate::ids::{PartitionId, RangeSnapshotId, Seq, Term};
-use crate::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
-use crate::namespaces;
+use crate::limits::{KEY_BYTES_MAX, PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
 use crate::page::Page;
 use crate::record::RecordKind;
+use crate::{idempotency, namespaces};
 use bytes::Bytes;
 use std::cmp::Ordering;
 
@@ -19,6 +19,15 @@ pub struct KeyRange {
     pub end: Option<Bytes>,
     /// Leave out the keys of [namespaces], unless the prefix names them.
     pub hides_namespaces: bool,
+    /// Leave out the records of [idempotency] keys. Only backups and the servers themselves don't.
+    pub hides_records: bool,
+}
+
+/// The greatest possible key with this prefix.
+fn last_with(prefix: &[u8]) -> Vec<u8> {
+    let mut key = prefix.to_vec();
+    key.resize(KEY_BYTES_MAX, u8::MAX);
+    key
 }
 
 /// The least key that is greater.
@@ -62,9 +71,22 @@ impl KeyRange {
             && !self.hides(key)
     }
 
-    /// Whether the key is left out because it belongs to a namespace.
+    /// Whether the key is left out because it belongs to a namespace, or is a record.
     pub fn hides(&self, key: &[u8]) -> bool {
-        self.hides_namespaces && namespaces::is_hidden(key, &self.prefix)
+        self.hidden_prefix_of(key).is_some()
+    }
+
+    fn hidden_prefix_of(&self, key: &[u8]) -> Option<&'static [u8]> {
+        if self.hides_namespaces && namespaces::is_hidden(key, &self.prefix) {
+            return Some(namespaces::ROOT.as_bytes());
+        }
+        (self.hides_records && idempotency::is_record(key)).then_some(idempotency::ROOT)
+    }
+
+    /// The same range, which leaves out the keys that `other` does.
+    #[must_use]
+    pub fn hiding_like(self, other: &KeyRange) -> KeyRange {
+        KeyRange { hides_namespaces: other.hides_namespaces, hides_records: other.hides_records, ..self }
     }
 
     /// Whether no key fits between its bounds.
@@ -80,6 +102,7 @@ impl KeyRange {
             && least <= part_least
             && beyond.is_none_or(|beyond| part_beyond.is_some_and(|part_beyond| part_beyond <= beyond))
             && (self.shows_namespaces() || !part.shows_namespaces())
+            && (!self.hides_records || part.hides_records)
     }
 
     fn shows_namespaces(&self) -> bool {
@@ -203,11 +226,11 @@ impl RangeQuery {
     #[must_use]
     pub fn continued(&self, name: &Bytes) -> RangeQuery {
         let range = self.range.clone();
-        let range = match (self.descending, range.hides(name)) {
-            (false, false) => range.after(name),
-            (false, true) => range.after(&namespaces::last_key()),
-            (true, false) => range.before(name.clone()),
-            (true, true) => range.before(namespaces::ROOT.into()),
+        let range = match (self.descending, range.hidden_prefix_of(name)) {
+            (false, None) => range.after(name),
+            (false, Some(hidden)) => range.after(&last_with(hidden)),
+            (true, None) => range.before(name.clone()),
+            (true, Some(hidden)) => range.before(hidden.into()),
         };
         RangeQuery { range, ..*self }
     }
@@ -245,13 +268,25 @@ impl RangePart {
 mod tests {
     use super::*;
 
-    const KEYS: [&[u8]; 10] =
-        [b"A", b"_etcd/{a}/1", b"_etcd/{b}/1", b"a", b"a\0", b"a\xff", b"a\xff\xff", b"b", b"\xff", b"\xff\xff"];
+    const KEYS: [&[u8]; 12] = [
+        b"A",
+        b"_etcd/{a}/1",
+        b"_etcd/{b}/1",
+        b"a",
+        b"a\0",
+        b"a\xff",
+        b"a\xff\xff",
+        b"b",
+        b"\xff",
+        b"\xff\xff",
+        b"\xff\xffringleader/once/1",
+        b"\xff\xff\xff",
+    ];
 
     fn ranges() -> impl Iterator<Item = KeyRange> {
         let bounds = || KEYS.into_iter().chain([&b""[..]]).map(Bytes::from_static);
         let of_prefix = move |prefix: Bytes| {
-            let whole = KeyRange { hides_namespaces: true, ..KeyRange::of_prefix(prefix) };
+            let whole = KeyRange { hides_namespaces: true, hides_records: true, ..KeyRange::of_prefix(prefix) };
             let after = bounds().map(move |key| whole.clone().after(&key));
             after.flat_map(move |range| {
                 bounds().map(move |key| if key.is_empty() { range.clone() } else { range.clone().before(key) })
@@ -272,10 +307,17 @@ mod tests {
         }
     }
 
+    /// Guards P113 against a program that meets the records of idempotency keys, and against a backup without them.
+    #[test]
+    fn only_ranges_that_ask_for_them_have_records() {
+        let (record, all) = (idempotency::key_record("ann", "k"), KeyRange::default());
+        assert!(all.contains(&record) && !KeyRange { hides_records: true, ..all }.contains(&record));
+    }
+
     /// Guards against a page of a snapshot with keys whose old values were never kept.
     #[test]
     fn a_range_covers_only_ranges_whose_keys_it_has() {
-        let shown = |range: KeyRange| [KeyRange { hides_namespaces: false, ..range.clone() }, range];
+        let shown = |range: KeyRange| [range.clone().hiding_like(&KeyRange::default()), range];
         let all: Vec<KeyRange> = ranges().step_by(7).flat_map(shown).collect();
         for whole in &all {
             assert!(whole.covers(whole) && !(whole.is_empty() && KEYS.iter().any(|key| whole.contains(key))));

@@ -127,6 +127,11 @@ impl TransactionOperation {
         !matches!(self, TransactionOperation::Get { .. } | TransactionOperation::Inspect { .. })
     }
 
+    /// Whether it is [`Edit::Once`].
+    pub fn is_once(&self) -> bool {
+        matches!(self, TransactionOperation::Edit { edit: Edit::Once { .. }, .. })
+    }
+
     /// Whether its result tells something about the key's present value.
     pub fn reads(&self) -> bool {
         match self {
@@ -208,6 +213,11 @@ impl Transaction {
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let conditions = self.conditions.iter().map(|(key, _)| key);
         conditions.chain(self.then.iter().chain(&self.otherwise).map(TransactionOperation::key))
+    }
+
+    /// The operations of both branches.
+    pub fn operations(&self) -> impl Iterator<Item = &TransactionOperation> {
+        self.then.iter().chain(&self.otherwise)
     }
 
     /// Whether neither branch writes.

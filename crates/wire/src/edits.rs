@@ -38,6 +38,9 @@ pub(crate) fn edit_to_wire(edit: Edit) -> Wire {
         }
         Edit::Persist => Wire::Persist(true),
         Edit::Hash(edit) => Wire::Hash(v1::HashEdit { edit: Some(hash_edit_to_wire(edit)) }),
+        Edit::Once { value, lifetime } => {
+            Wire::Once(v1::SetEdit { value, lifetime: Some(lifetime.into()), keep_lifetime: false })
+        }
         // The step has a flag for this.
         Edit::UnlessHash(edit) => edit_to_wire(*edit),
     }
@@ -55,6 +58,9 @@ pub(crate) fn edit_from_wire(edit: Option<Wire>) -> Result<Edit, Malformed> {
                 (Some(_), true) => return Err(malformed("a value can get a lifetime or keep the old one, not both")),
             };
             Edit::Set { value, lifetime }
+        }
+        Wire::Once(v1::SetEdit { value, lifetime, .. }) => {
+            Edit::Once { value, lifetime: required(lifetime, "the record's lifetime")?.try_into()? }
         }
         Wire::Delete(true) => Edit::Delete,
         Wire::Persist(true) => Edit::Persist,
@@ -82,7 +88,7 @@ pub(crate) fn edit_from_wire(edit: Option<Wire>) -> Result<Edit, Malformed> {
         Edit::Set { value: bytes, .. } | Edit::Append(bytes) | Edit::Overwrite { bytes, .. } => check_value(bytes)?,
         Edit::Delete | Edit::Add(_) | Edit::AddDecimal(_) | Edit::Expire { .. } | Edit::Persist => {}
         // The limit on the size of a transaction covers these.
-        Edit::Hash(_) | Edit::UnlessHash(_) => {}
+        Edit::Hash(_) | Edit::UnlessHash(_) | Edit::Once { .. } => {}
     }
     Ok(edit)
 }

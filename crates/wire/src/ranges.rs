@@ -71,14 +71,14 @@ fn page_limits(records_max: u32, bytes_max: u32) -> (usize, usize) {
 }
 
 impl From<KeyRange> for v1::KeyRange {
-    fn from(KeyRange { prefix, start, end, hides_namespaces }: KeyRange) -> Self {
-        v1::KeyRange { prefix, start, end, hide_namespaces: hides_namespaces }
+    fn from(KeyRange { prefix, start, end, hides_namespaces, hides_records }: KeyRange) -> Self {
+        v1::KeyRange { prefix, start, end, hide_namespaces: hides_namespaces, with_records: !hides_records }
     }
 }
 
 fn range_from_wire(range: Option<v1::KeyRange>) -> Result<KeyRange, Malformed> {
-    let v1::KeyRange { prefix, start, end, hide_namespaces } = required(range, "the range")?;
-    Ok(KeyRange { prefix, start, end, hides_namespaces: hide_namespaces })
+    let v1::KeyRange { prefix, start, end, hide_namespaces, with_records } = required(range, "the range")?;
+    Ok(KeyRange { prefix, start, end, hides_namespaces: hide_namespaces, hides_records: !with_records })
 }
 
 fn draft_from_wire(term: u64) -> Option<Term> {
@@ -156,12 +156,13 @@ impl TryFrom<v1::ReadRange> for RangeRead {
 impl From<v1::Scan> for RangeRead {
     fn from(scan: v1::Scan) -> Self {
         let (records_max, bytes_max) = page_limits(scan.records_max, scan.bytes_max);
+        let range = KeyRange { hides_records: true, ..KeyRange::of_prefix(scan.prefix) };
         let query = RangeQuery {
             records_max,
             bytes_max,
             names_only: scan.keys_only,
             with_lifetimes: scan.with_lifetimes,
-            ..RangeQuery::new(KeyRange::of_prefix(scan.prefix).after(&scan.after), RangePurpose::Scan)
+            ..RangeQuery::new(range.after(&scan.after), RangePurpose::Scan)
         };
         RangeRead::of_partition(PartitionId(scan.partition), query)
     }

@@ -11,8 +11,8 @@ use types::limits::{
     TRANSACTION_KEYS_MAX, TRANSACTION_RANGES_MAX, TTL_MAX, VALUE_BYTES_MAX,
 };
 use types::{
-    Condition, Fence, FencingToken, LeaseId, Lifetime, ListedRange, Mutation, MutationKind, OnFailure, PartitionCount,
-    PartitionId, RequestId, Seq, Stamp, Transaction, TransactionOperation,
+    Condition, Edit, Fence, FencingToken, LeaseId, Lifetime, ListedRange, Mutation, MutationKind, OnFailure,
+    PartitionCount, PartitionId, RequestId, Seq, Stamp, Transaction, TransactionOperation, idempotency,
 };
 
 /// # Errors
@@ -108,13 +108,34 @@ fn check_fence(fence: &Fence) -> Result<(), Malformed> {
 fn check_transaction(transaction: &Transaction) -> Result<(), Malformed> {
     transaction.check().map_err(|error| malformed(error.to_string()))?;
     transaction.conditions.iter().try_for_each(|(_, condition)| check_condition(condition))?;
+    // Each may get a copy of the outcome.
+    if [&transaction.then, &transaction.otherwise]
+        .iter()
+        .any(|steps| steps.iter().filter(|it| it.is_once()).count() > 2)
+    {
+        return Err(malformed("a branch has more than two edits `once`"));
+    }
     for step in transaction.then.iter().chain(&transaction.otherwise) {
         if let TransactionOperation::Edit { condition, edit, .. } = step {
             check_condition(condition)?;
             edit.lifetime().map_or(Ok(()), check_lifetime)?;
+            check_once(step.key(), edit)?;
         }
     }
     Ok(())
+}
+
+fn check_once(key: &[u8], edit: &Edit) -> Result<(), Malformed> {
+    match edit {
+        Edit::Once { value, .. } if idempotency::is_record(key) && value.len() <= idempotency::VALUE_BYTES_MAX => {
+            Ok(())
+        }
+        Edit::Once { .. } => Err(malformed("the edit `once` is only for the short records of idempotency keys")),
+        Edit::UnlessHash(edit) if matches!(**edit, Edit::Once { .. }) => {
+            Err(malformed("`once` takes no `unless_hash`"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn check_ranges(ranges: &[ListedRange]) -> Result<(), Malformed> {
@@ -196,6 +217,11 @@ impl ClientOperation {
     /// The ranges on which a transaction depends.
     pub fn ranges(&self) -> &[ListedRange] {
         if let ClientOperation::Transact(_, _, _, ranges, ..) = self { ranges } else { &[] }
+    }
+
+    /// P113 (idempotency keys): whether it creates records.
+    pub fn is_once(&self) -> bool {
+        matches!(self, ClientOperation::Transact(it, ..) if it.operations().any(TransactionOperation::is_once))
     }
 
     /// Whether the request may change data.

@@ -24,7 +24,8 @@ struct Trace {
     coordination: Coordination,
     names: Names,
     lease: LeaseId,
-    state: watch::Receiver<LeaseState>,
+    /// `None` if the lease is renewed elsewhere.
+    state: Option<watch::Receiver<LeaseState>>,
     ends_with_lease: bool,
     /// Those under which the leader may know the claim, the newest last.
     numbers: Vec<u64>,
@@ -34,9 +35,16 @@ pub(super) struct Claim(Trace);
 
 impl Claim {
     pub(super) fn new(coordination: &Coordination, names: Names, lease: &Lease, ends_with_lease: bool) -> Claim {
-        coordination.wanted_locks().change(&names, |wanted| wanted.calls.push(lease.id()));
-        let (coordination, state) = (coordination.clone(), lease.state.clone());
-        Claim(Trace { coordination, names, lease: lease.id(), state, ends_with_lease, numbers: Vec::new() })
+        let mut claim = Claim::for_lease(coordination, names, lease.id());
+        (claim.0.state, claim.0.ends_with_lease) = (Some(lease.state.clone()), ends_with_lease);
+        claim
+    }
+
+    /// For a lease that is renewed elsewhere.
+    pub(super) fn for_lease(coordination: &Coordination, names: Names, lease: LeaseId) -> Claim {
+        coordination.wanted_locks().change(&names, |wanted| wanted.calls.push(lease));
+        let coordination = coordination.clone();
+        Claim(Trace { coordination, names, lease, state: None, ends_with_lease: true, numbers: Vec::new() })
     }
 
     /// The number for the next request.
@@ -58,7 +66,9 @@ impl Claim {
 
     pub(super) fn is_granted(&mut self) {
         let Trace { coordination, names, lease, state, numbers, .. } = &mut self.0;
-        coordination.wanted_locks().change(names, |wanted| wanted.held_with = Some((*lease, state.clone())));
+        if let Some(state) = state {
+            coordination.wanted_locks().change(names, |wanted| wanted.held_with = Some((*lease, state.clone())));
+        }
         numbers.clear();
     }
 
@@ -92,9 +102,13 @@ impl Trace {
         Ok(None)
     }
 
-    /// Tries for as long as the lease is renewed here.
+    /// Tries until the renewals here have ended.
     async fn remove(mut self) {
-        let mut state = self.state.clone();
+        let state = self.state.clone();
+        let renewals_ended = async {
+            let Some(mut state) = state else { return std::future::pending().await };
+            drop(state.wait_for(|state| *state == LeaseState::Gone).await);
+        };
         let removing = async {
             while let Err(error) = self.remove_once().await
                 && !matches!(error, Error::Invalid(_) | Error::NotDone { code: ErrorCode::Refused, .. })
@@ -104,7 +118,7 @@ impl Trace {
         };
         tokio::select! {
             biased;
-            () = async { drop(state.wait_for(|state| *state == LeaseState::Gone).await) } => {}
+            () = renewals_ended => {}
             () = removing => {}
         }
     }
@@ -113,8 +127,9 @@ impl Trace {
         let deadline = self.coordination.deadline();
         let Some(token) = self.abandon(deadline).await? else { return Ok(()) };
         let is_wanted = self.coordination.wanted_locks().contains(&self.names, self.lease);
-        // A lock that outlives its lease belongs to its client's name, which another process may use, too.
-        if is_wanted || !self.ends_with_lease {
+        // A lock that outlives its lease belongs to its client's name, which another process may use, too. P114 (a lease's own
+        // grant): so may a lease that is renewed elsewhere.
+        if is_wanted || !self.ends_with_lease || self.state.is_none() {
             return Ok(());
         }
         let (name, client) = self.names.clone();

@@ -284,7 +284,7 @@ impl Lease {
     fn end(&self) -> Option<BootInstant> {
         match *self.state.borrow() {
             _ if self.was_lost.load(Ordering::Relaxed) => None,
-            LeaseState::RenewedAt(sent_at) => Some(sent_at + self.ttl.saturating_sub(self.ttl / SAFETY_MARGIN_DIVISOR)),
+            LeaseState::RenewedAt(sent_at) => Some(sent_at + valid_for(self.ttl)),
             LeaseState::Gone => None,
         }
     }
@@ -300,13 +300,18 @@ impl Drop for Lease {
     }
 }
 
+/// For how long after a renewal was sent a lease is certainly valid.
+pub(super) fn valid_for(ttl: Duration) -> Duration {
+    ttl.saturating_sub(ttl / SAFETY_MARGIN_DIVISOR)
+}
+
 fn keys_may_remain(lease: LeaseId) -> Error {
     let message =
         format!("lease {lease} has ended, but keys of it may remain until their partitions work; see dhtctl status");
     Error::CoordinationUnknown { message }
 }
 
-fn lease_gone(lease: LeaseId) -> Error {
+pub(super) fn lease_gone(lease: LeaseId) -> Error {
     Error::LeaseGone { message: format!("lease {lease} does not exist; it has expired or was revoked") }
 }
 

@@ -31,6 +31,19 @@ impl LockRequest {
     pub fn new(client: impl Into<String>) -> LockRequest {
         LockRequest { client: client.into(), ends_with_lease: true, value: Bytes::new(), wait: None }
     }
+
+    /// Without the claim's number.
+    pub(super) fn to_wire(&self, name: &str, lease: LeaseId) -> v1::AcquireLock {
+        v1::AcquireLock {
+            name: name.to_owned(),
+            client: self.client.clone(),
+            lease: lease.0,
+            bound: self.ends_with_lease,
+            value: self.value.clone(),
+            wait: self.wait != Some(Duration::ZERO),
+            ..Default::default()
+        }
+    }
 }
 
 /// A lock that was acquired. It is not released when this value is dropped.
@@ -150,35 +163,32 @@ impl Coordination {
     /// [`Error::Invalid`], [`Error::NotDone`]; [`Error::CoordinationUnknown`], after which a lock that doesn't end with its
     /// lease may be held.
     pub async fn lock(&self, name: &str, lease: &Lease, request: impl Into<LockRequest>) -> Result<HeldLock, Error> {
-        let LockRequest { client, ends_with_lease, value, wait } = request.into();
-        let mut claim = Claim::new(self, (name.to_owned(), client.clone()), lease, ends_with_lease);
-        let acquire = v1::AcquireLock {
-            name: name.to_owned(),
-            client: client.clone(),
-            lease: lease.id().0,
-            claim: 0,
-            bound: ends_with_lease,
-            value,
-            wait: wait != Some(Duration::ZERO),
-        };
-        let wait_until = wait.and_then(|wait| Instant::now().checked_add(wait));
-        let acquiring = async {
-            if let Some(token) = self.wait_for_grant(&mut claim, &acquire, wait_until).await? {
-                return Ok(token);
-            }
-            let deadline = self.deadline();
-            match claim.abandon(deadline).await? {
-                Some(token) => Ok(token),
-                None => Err(self.held_error(name, deadline).await),
-            }
-        };
+        let request = request.into();
+        let mut claim = Claim::new(self, (name.to_owned(), request.client.clone()), lease, request.ends_with_lease);
         let token = tokio::select! {
             biased;
             () = lease.lost() => return Err(lease.lost_error()),
-            token = acquiring => token?,
+            held = self.acquire(&mut claim, request.to_wire(name, lease.id()), request.wait) => FencingToken(held?.token),
         };
         claim.is_granted();
-        Ok(HeldLock { name: name.to_owned(), client, token })
+        Ok(HeldLock { name: name.to_owned(), client: request.client, token })
+    }
+
+    pub(super) async fn acquire(
+        &self,
+        claim: &mut Claim,
+        acquire: v1::AcquireLock,
+        wait: Option<Duration>,
+    ) -> Result<v1::LockHeld, Error> {
+        let wait_until = wait.and_then(|wait| Instant::now().checked_add(wait));
+        if let Some(held) = self.wait_for_grant(claim, &acquire, wait_until).await? {
+            return Ok(held);
+        }
+        let deadline = self.deadline();
+        match claim.abandon(deadline).await? {
+            Some(token) => Ok(v1::LockHeld { token: token.0, ttl_ms: 0 }),
+            None => Err(self.held_error(&acquire.name, deadline).await),
+        }
     }
 
     /// `None` if the claim still waits at `wait_until`.
@@ -187,7 +197,7 @@ impl Coordination {
         claim: &mut Claim,
         acquire: &v1::AcquireLock,
         wait_until: Option<Instant>,
-    ) -> Result<Option<FencingToken>, Error> {
+    ) -> Result<Option<v1::LockHeld>, Error> {
         let send = |claim: &mut Claim| {
             self.call(Request::Acquire(v1::AcquireLock { claim: claim.renumber(), ..acquire.clone() }))
         };
@@ -207,7 +217,7 @@ impl Coordination {
                 }
             };
             match answer {
-                Ok(Some(Reply::Held(held))) => return Ok(Some(FencingToken(held.token))),
+                Ok(Some(Reply::Held(held))) => return Ok(Some(held)),
                 Ok(Some(Reply::Queued(_))) => {
                     claim.is_queued();
                     (has_queued, is_queued) = (true, true);

@@ -22,6 +22,9 @@ const ANSWERS_LENGTH: usize = 256;
 /// Keeps deadlines within what an [`Instant`] can represent.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
+/// The numbers of requests skip no further, so they never run out.
+const NUMBER_MAX: u64 = u64::MAX / 2;
+
 /// Ends the message about an unknown outcome.
 const HOW_TO_FIND_OUT: &str = "; dhtctl locks and dhtctl lease list show the current state";
 
@@ -212,7 +215,11 @@ impl Call {
     pub(super) async fn next(&mut self) -> Result<Option<Reply>, Error> {
         let Answer::Reply(reply) = self.answers.recv().await.ok_or_else(connection_ended)? else { return Ok(None) };
         match *reply {
-            Reply::Refused(refused) => Err(refusal(refused)),
+            Reply::Refused(refused) => {
+                // Another process has used this lease, with higher numbers.
+                self.coordination.inner.last_request.fetch_max(refused.newest_claim.min(NUMBER_MAX), Ordering::Relaxed);
+                Err(refusal(refused))
+            }
             Reply::Error(error) => {
                 let (code, message) = (ErrorCode::from_number(error.code), error.message);
                 Err(match code {

@@ -5,14 +5,34 @@
 mod transactions;
 mod values;
 
-pub use transactions::{fence, results, transaction, transaction_request};
+pub use transactions::{TransactionRequest, fence, results, transaction, transaction_request, transaction_with_lists};
 pub use values::{JsonKey, JsonValue, encoded_bytes, from_base64, to_bytes};
 
 use crate::keys::ttls::Ttl;
 use crate::keys::watch::WatchEvent;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use serde::Deserialize;
 use serde_json::{Value, json};
+
+/// Reads a JSON object.
+///
+/// # Errors
+/// One line that names the field.
+pub fn object<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T, String> {
+    // serde_json would take a list for the fields in their order.
+    if !text.trim_ascii_start().starts_with(b"{") {
+        return Err("it is not a JSON object".to_owned());
+    }
+    serde_json::from_slice(text).map_err(|error| {
+        // Following the path is slower, so only a wrong text is read in this way.
+        let again = serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(text));
+        match again.err().filter(|found| found.inner().is_data() && found.path().iter().next().is_some()) {
+            Some(found) => format!("`{}`: {error}", found.path().to_string().escape_debug()),
+            None => error.to_string(),
+        }
+    })
+}
 
 /// A key or a value.
 pub fn from_bytes(bytes: &[u8]) -> Value {

@@ -1,7 +1,7 @@
 //! Transactions and their results.
 //!
 //! ```json
-//! {"if": [{"key": "a", "value": "10"}, {"key": "b", "absent": true}, {"key": "c", "version": 7}],
+//! {"if": [{"key": "a", "value": "10"}, {"key": "b", "absent": true}, {"key": "c", "version": 7}, {"unchanged": "{tag}/", "cursor": "…"}],
 //!  "then": [{"set": "a", "value": "5"}, {"delete": "b"}, {"get": "c"}, {"incr": "d", "by": 2}, {"append": "e", "value": "x"}],
 //!  "else": [{"get": "a"}],
 //!  "fence": "LOCK:TOKEN", "all_or_nothing": true}
@@ -12,17 +12,19 @@
 
 use super::from_bytes;
 use super::values::{JsonKey, JsonValue};
+use crate::keys::list::ListOptions;
+use crate::keys::unchanged::Unchanged;
 use bytes::Bytes;
 use serde::de::{Error, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use std::fmt;
 use std::marker::PhantomData;
-use std::num::NonZeroU64;
-use types::limits::{LOCK_NAME_BYTES_MAX, TRANSACTION_STEPS_MAX};
+use std::num::{NonZeroU64, NonZeroUsize};
+use types::limits::{LOCK_NAME_BYTES_MAX, TRANSACTION_RANGES_MAX, TRANSACTION_STEPS_MAX};
 use types::{
-    Condition, Edit, Fence, FencingToken, Lifetime, NewLifetime, OnFailure, OnlyIf, OperationResult, Seq, Transaction,
-    TransactionOperation,
+    Condition, Edit, Fence, FencingToken, LeaseId, Lifetime, NewLifetime, OnFailure, OnlyIf, OperationResult, Seq,
+    Transaction, TransactionOperation,
 };
 
 /// Reads a transaction. [`Transaction::check`] checks its limits.
@@ -41,22 +43,57 @@ pub fn transaction(text: &[u8]) -> Result<Transaction, String> {
 /// # Errors
 /// One line that says what is wrong, and where.
 pub fn transaction_request(text: &[u8], default: OnFailure) -> Result<(Transaction, OnFailure), String> {
+    let TransactionRequest { transaction, on_failure, lists } = transaction_with_lists(text, default)?;
+    match lists.is_empty() {
+        true => Ok((transaction, on_failure)),
+        false => Err("only HTTP takes the condition `unchanged`; give a condition for each key".to_owned()),
+    }
+}
+
+/// All that the text of a transaction says.
+#[derive(Debug)]
+pub struct TransactionRequest {
+    /// Without the conditions `unchanged`.
+    pub transaction: Transaction,
+    /// From the field `all_or_nothing`.
+    pub on_failure: OnFailure,
+    /// The conditions `unchanged`.
+    pub lists: Vec<Unchanged>,
+}
+
+/// As [`transaction_request`], for a caller that can make a transaction [depend on lists](crate::ranges::RangeReader::depend_on).
+///
+/// # Errors
+/// As there.
+pub fn transaction_with_lists(text: &[u8], default: OnFailure) -> Result<TransactionRequest, String> {
     let wrong = |why: String| {
         format!("the transaction is not understood: {why}; it has `if`, `then`, `else`, `fence` and `all_or_nothing`")
     };
-    // serde_json would take a list for the fields in their order.
-    if !text.trim_ascii_start().starts_with(b"{") {
-        return Err(wrong("it is not a JSON object".to_owned()));
+    let fields: TransactionFields = super::object(text).map_err(wrong)?;
+    let (mut conditions, mut lists) = (Vec::new(), Vec::new());
+    for condition in fields.conditions.0 {
+        match condition {
+            AnyCondition::Key(key, condition) => conditions.push((key, condition)),
+            AnyCondition::List(list) => lists.push(*list),
+        }
     }
-    let fields: TransactionFields = serde_json::from_slice(text).map_err(|error| wrong(error.to_string()))?;
+    let chosen = fields.all_or_nothing.map(|cancels| if cancels { OnFailure::Cancel } else { OnFailure::Continue });
+    let on_failure = chosen.unwrap_or(default);
+    if lists.len() > TRANSACTION_RANGES_MAX {
+        return Err(format!(
+            "`if` has more than {TRANSACTION_RANGES_MAX} conditions `unchanged`; split the transaction"
+        ));
+    }
+    if !lists.is_empty() && on_failure == OnFailure::Continue {
+        return Err("a transaction with `unchanged` makes no partial commits; leave `all_or_nothing` out".to_owned());
+    }
     let transaction = Transaction {
-        conditions: fields.conditions.0.into_iter().map(|KeyCondition(key, condition)| (key, condition)).collect(),
+        conditions,
         then: fields.then.0.into_iter().map(|Step(step)| step).collect(),
         otherwise: fields.otherwise.0.into_iter().map(|Step(step)| step).collect(),
         fence: fields.fence.map(|FenceText(fence)| fence),
     };
-    let chosen = fields.all_or_nothing.map(|cancels| if cancels { OnFailure::Cancel } else { OnFailure::Continue });
-    Ok((transaction, chosen.unwrap_or(default)))
+    Ok(TransactionRequest { transaction, on_failure, lists })
 }
 
 /// Reads a fence, `LOCK:TOKEN`. The lock's name may contain colons.
@@ -113,7 +150,7 @@ pub fn results(transaction: &Transaction, succeeded: bool, results: &[OperationR
 #[serde(deny_unknown_fields)]
 struct TransactionFields {
     #[serde(default, rename = "if")]
-    conditions: Limited<KeyCondition>,
+    conditions: Limited<AnyCondition>,
     #[serde(default)]
     then: Limited<Step>,
     #[serde(default, rename = "else")]
@@ -175,31 +212,75 @@ impl TryFrom<String> for FenceText {
 
 #[derive(Deserialize)]
 #[serde(try_from = "ConditionFields")]
-struct KeyCondition(Bytes, Condition);
+enum AnyCondition {
+    Key(Bytes, Condition),
+    List(Box<Unchanged>),
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ConditionFields {
-    key: JsonKey,
+    key: Option<JsonKey>,
     value: Option<JsonValue>,
     version: Option<u64>,
     absent: Option<bool>,
     present: Option<bool>,
+    unchanged: Option<JsonKey>,
+    cursor: Option<String>,
+    after: Option<JsonKey>,
+    before: Option<JsonKey>,
+    limit: Option<NonZeroUsize>,
+    descending: Option<bool>,
 }
 
-impl TryFrom<ConditionFields> for KeyCondition {
+impl TryFrom<ConditionFields> for AnyCondition {
     type Error = &'static str;
 
     fn try_from(fields: ConditionFields) -> Result<Self, &'static str> {
-        let ConditionFields { key: JsonKey(key), value, version, absent, present } = fields;
+        const OF_KEY: &str = "a condition has `key`, and one of `value`, `version`, `absent` and `present`";
+        const OF_LIST: &str =
+            "`unchanged` needs the `cursor` of its list, and takes its `after`, `before`, `limit` and `descending`";
+        let ConditionFields {
+            key,
+            value,
+            version,
+            absent,
+            present,
+            unchanged,
+            cursor,
+            after,
+            before,
+            limit,
+            descending,
+        } = fields;
         let condition = match (value, version, absent, present) {
             (Some(JsonValue(value)), None, None, None) => Condition::Value(value),
             (None, Some(version), None, None) => Condition::Version(Seq(version)),
             (None, None, Some(true), None) => Condition::Absent,
             (None, None, None, Some(true)) => Condition::Present,
-            _ => return Err("a condition has `key`, and one of `value`, `version`, `absent` and `present`"),
+            (None, None, None, None) => Condition::None,
+            _ => return Err(OF_KEY),
         };
-        Ok(KeyCondition(key, condition))
+        let Some(JsonKey(prefix)) = unchanged else {
+            let has_options =
+                cursor.is_some() || after.is_some() || before.is_some() || limit.is_some() || descending.is_some();
+            let JsonKey(key) = key.ok_or("missing field `key`")?;
+            return if has_options || condition == Condition::None {
+                Err(OF_KEY)
+            } else {
+                Ok(AnyCondition::Key(key, condition))
+            };
+        };
+        let cursor =
+            cursor.filter(|_| key.is_none() && condition == Condition::None).and_then(|text| text.parse().ok());
+        let bound = |key: Option<JsonKey>| key.map(|JsonKey(key)| key).unwrap_or_default();
+        let options = ListOptions::of(
+            prefix,
+            [bound(after), bound(before)],
+            limit.map(NonZeroUsize::get),
+            descending == Some(true),
+        );
+        Ok(AnyCondition::List(Box::new(Unchanged { options, cursor: cursor.ok_or(OF_LIST)? })))
     }
 }
 
@@ -222,6 +303,8 @@ struct StepFields {
     offset: Option<u32>,
     expire: Option<JsonKey>,
     ttl_ms: Option<NonZeroU64>,
+    #[serde(default, deserialize_with = "not_null")]
+    lease: Option<NonZeroU64>,
     persist: Option<JsonKey>,
 }
 
@@ -241,17 +324,22 @@ impl From<Option<i64>> for Amount {
     }
 }
 
+/// A program sends null if it has no lease. It doesn't mean a key that lives for ever.
+fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<NonZeroU64>, D::Error> {
+    NonZeroU64::deserialize(deserializer).map(Some)
+}
+
 const STEPS: &str = concat!(
     r#"a step is {"set": KEY, "value": VALUE}, {"delete": KEY}, {"get": KEY}, {"incr": KEY, "by": N}, "#,
     r#"{"append": KEY, "value": VALUE}, {"setrange": KEY, "offset": N, "value": VALUE}, "#,
-    r#"{"expire": KEY, "ttl_ms": N} or {"persist": KEY}"#,
+    r#"{"expire": KEY, "ttl_ms": N} or {"persist": KEY}; `set` and `expire` take `ttl_ms` or `lease`"#,
 );
 
 impl TryFrom<StepFields> for Step {
     type Error = &'static str;
 
     fn try_from(fields: StepFields) -> Result<Self, &'static str> {
-        let StepFields { set, value, delete, get, incr, by, append, setrange, offset, expire, ttl_ms, persist } =
+        let StepFields { set, value, delete, get, incr, by, append, setrange, offset, expire, ttl_ms, lease, persist } =
             fields;
         let words = [
             ("set", set),
@@ -271,10 +359,15 @@ impl TryFrom<StepFields> for Step {
             Amount::Null | Amount::Missing => None,
             Amount::Given(number) => Some(number),
         };
-        Ok(Step(match (word, value, by, offset, ttl_ms) {
+        let lifetime = match (ttl_ms, lease) {
+            (Some(_), Some(_)) => return Err("give `ttl_ms` or `lease`, not both"),
+            (Some(ttl_ms), None) => Some(Lifetime::Milliseconds(ttl_ms.get())),
+            (None, lease) => lease.map(|lease| Lifetime::Lease(LeaseId(lease.get()))),
+        };
+        Ok(Step(match (word, value, by, offset, lifetime) {
             ("set", Some(JsonValue(value)), None, None, None) => TransactionOperation::Put { key, value },
-            ("set", Some(JsonValue(value)), None, None, Some(ttl_ms)) => {
-                edit(key, Edit::Set { value, lifetime: NewLifetime::Begins(Lifetime::Milliseconds(ttl_ms.get())) })
+            ("set", Some(JsonValue(value)), None, None, Some(lifetime)) => {
+                edit(key, Edit::Set { value, lifetime: NewLifetime::Begins(lifetime) })
             }
             ("delete", None, None, None, None) => TransactionOperation::Delete { key },
             ("get", None, None, None, None) => TransactionOperation::Get { key },
@@ -283,9 +376,7 @@ impl TryFrom<StepFields> for Step {
             ("setrange", Some(JsonValue(bytes)), None, Some(offset), None) => {
                 edit(key, Edit::Overwrite { offset, bytes })
             }
-            ("expire", None, None, None, Some(ttl_ms)) => {
-                edit(key, Edit::Expire { lifetime: Lifetime::Milliseconds(ttl_ms.get()), only: OnlyIf::Always })
-            }
+            ("expire", None, None, None, Some(lifetime)) => edit(key, Edit::Expire { lifetime, only: OnlyIf::Always }),
             ("persist", None, None, None, None) => edit(key, Edit::Persist),
             _ => return Err(STEPS),
         }))
@@ -319,6 +410,12 @@ mod tests {
             (r#"{"if": [{"key": "a", "value": "1", "version": 1}]}"#, "a condition has"),
             (r#"{"if": [{"value": "a"}]}"#, "missing field `key`"),
             (r#"{"fence": "jobs"}"#, "LOCK:TOKEN"),
+            (r#"{"then": [{"get": "a"}, {"incr": "a", "by": true}]}"#, "`then[1].by`"),
+            (r#"{"then": [{"set": "a", "value": "1", "lease": null}]}"#, "`then[0].lease`"),
+            (r#"{"then": [{"set": "a", "value": "1", "lease": 7, "ttl_ms": 5}]}"#, "not both"),
+            (r#"{"then": [{"incr": "a", "lease": 7}]}"#, "a step is"),
+            (r#"{"if": [{"unchanged": "{a}/"}]}"#, "needs the `cursor`"),
+            (r#"{"if": [{"key": "a", "absent": true, "limit": 1}]}"#, "a condition has"),
         ] {
             let error = transaction(text.as_bytes()).unwrap_err();
             assert!(error.contains(expected) && !error.contains('\n'), "{text}: {error}");

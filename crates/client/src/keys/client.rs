@@ -44,6 +44,8 @@ const COUNTS_MAX: Duration = Duration::from_secs(1);
 pub struct Client {
     inner: Arc<Inner>,
     pub(crate) hides_namespaces: bool,
+    /// See [`Client::for_backup`].
+    pub(crate) hides_records: bool,
     /// See [`Client::loose`].
     pub(crate) is_loose: bool,
     /// See [`Client::with_fence`].
@@ -105,6 +107,7 @@ impl Client {
         Ok(Client {
             inner: Arc::new(inner),
             hides_namespaces: false,
+            hides_records: true,
             is_loose: false,
             fence: None,
             belongs_to_tx: false,
@@ -117,6 +120,12 @@ impl Client {
     #[must_use]
     pub fn hiding_namespaces(self) -> Client {
         Client { hides_namespaces: true, ..self }
+    }
+
+    /// A client whose scans, counts and watches include the records of [idempotency keys](types::idempotency).
+    #[must_use]
+    pub fn for_backup(self) -> Client {
+        Client { hides_records: false, ..self }
     }
 
     /// A client whose scans, counts and initial values of watches show no single instant. They survive failovers, and never pause

@@ -19,7 +19,7 @@ use types::{ErrorCode, KeyRange, RangePurpose, RangeQuery};
 use wire::Backoff;
 
 /// How many long values are read at a time.
-const LONG_VALUES_AT_ONCE: usize = 16;
+pub(super) const LONG_VALUES_AT_ONCE: usize = 16;
 /// A list that has found its keys changed so often opens a snapshot.
 const ATTEMPTS_WITHOUT_SNAPSHOT: u64 = 2;
 /// The pauses after the keys have changed. The client sleeps for a random part of each.
@@ -43,6 +43,13 @@ impl ListOptions {
     /// All keys with this prefix, in byte order.
     pub fn prefix(prefix: impl Into<Bytes>) -> ListOptions {
         ListOptions { range: KeyRange::of_prefix(prefix.into()), ..ListOptions::default() }
+    }
+
+    /// The options in the words of HTTP, where an empty bound is none.
+    #[doc(hidden)]
+    pub fn of(prefix: Bytes, [after, before]: [Bytes; 2], limit: Option<usize>, descending: bool) -> ListOptions {
+        let options = ListOptions { limit, descending, ..ListOptions::prefix(prefix).after(after) };
+        if before.is_empty() { options } else { options.before(before) }
     }
 
     /// Only the keys that are greater than this whole key.
@@ -71,7 +78,7 @@ impl ListOptions {
     }
 
     pub(crate) fn query(&self, hides_namespaces: bool) -> RangeQuery {
-        let range = KeyRange { hides_namespaces, ..self.range.clone() };
+        let range = KeyRange { hides_namespaces, hides_records: true, ..self.range.clone() };
         RangeQuery {
             descending: self.descending,
             names_only: self.keys_only,
@@ -174,10 +181,7 @@ impl RangeReader {
         let opened = self.open_snapshot(&query.range).await?;
         let keys = self.in_snapshot(&opened.location).try_first_keys(query, wanted, bytes_max).await;
         opened.registration.close().await;
-        keys?.ok_or_else(|| Error::NotDone {
-            code: ErrorCode::SnapshotLost,
-            message: "a snapshot lacks a key of its own page".to_owned(),
-        })
+        keys?.ok_or_else(lacks_own_key)
     }
 
     /// `None` if the keys have changed.
@@ -221,6 +225,10 @@ impl RangeReader {
         }
         Ok(true)
     }
+}
+
+pub(super) fn lacks_own_key() -> Error {
+    Error::NotDone { code: ErrorCode::SnapshotLost, message: "a snapshot lacks a key of its own page".to_owned() }
 }
 
 fn too_large() -> Error {

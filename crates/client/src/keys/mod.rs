@@ -23,4 +23,5 @@ mod time_limit;
 pub(crate) mod transaction;
 pub(crate) mod ttls;
 mod turns;
+pub(crate) mod unchanged;
 pub(crate) mod watch;

@@ -46,6 +46,7 @@ pub trait Source: Send + Sync {
 pub struct RangeReader {
     pub(super) source: Arc<dyn Source>,
     pub(super) hides_namespaces: bool,
+    pub(super) hides_records: bool,
     pub(super) instant: Instants,
 }
 
@@ -61,9 +62,9 @@ pub(super) enum Instants {
 }
 
 impl RangeReader {
-    /// A reader that shows all keys.
+    /// A reader that shows all keys of users and namespaces.
     pub fn new(source: impl Source + 'static) -> RangeReader {
-        RangeReader { source: Arc::new(source), hides_namespaces: false, instant: Instants::One }
+        RangeReader { source: Arc::new(source), hides_namespaces: false, hides_records: true, instant: Instants::One }
     }
 
     /// As [`Client::hiding_namespaces`].
@@ -84,7 +85,11 @@ impl RangeReader {
 
     /// The keys with a prefix, as this reader sees them.
     pub(super) fn range_of(&self, prefix: Bytes) -> KeyRange {
-        KeyRange { hides_namespaces: self.hides_namespaces, ..KeyRange::of_prefix(prefix) }
+        KeyRange {
+            hides_namespaces: self.hides_namespaces,
+            hides_records: self.hides_records,
+            ..KeyRange::of_prefix(prefix)
+        }
     }
 
     /// The partitions that can have keys of the range, in ascending order. There is at least one.
@@ -115,7 +120,12 @@ pub(super) fn no_partition_answered() -> Error {
 impl Client {
     pub(super) fn range_reader(&self) -> RangeReader {
         let instant = if self.is_loose { Instants::Loose } else { Instants::One };
-        RangeReader { source: Arc::new(self.clone()), hides_namespaces: self.hides_namespaces, instant }
+        RangeReader {
+            source: Arc::new(self.clone()),
+            hides_namespaces: self.hides_namespaces,
+            hides_records: self.hides_records,
+            instant,
+        }
     }
 }
 

@@ -215,7 +215,7 @@ async fn with_value(reader: &RangeReader, query: &RangeQuery, item: PageItem) ->
         with_lifetimes: query.with_lifetimes,
         ..RangeQuery::of_key(item.name)
     };
-    of_key.range.hides_namespaces = query.range.hides_namespaces;
+    of_key.range = of_key.range.hiding_like(&query.range);
     Ok(reader.page(partition, of_key).await?.items.pop())
 }
 

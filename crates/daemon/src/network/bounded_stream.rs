@@ -1,7 +1,7 @@
 //! Bounds what an accepted connection can cost.
 //!
 //! - A connection on which nothing moves for a while is closed. Idle gRPC connections are not affected: both ends send
-//!   pings.
+//!   pings. Nor is one that has left its place to wait for something.
 //! - A server can close a connection whose client does not take its answers ([`ConnectionHandle`](crate::network::places)).
 
 use crate::network::places::Place;
@@ -63,7 +63,7 @@ impl BoundedStream {
                 self.waiting = Some(context.waker().clone());
                 return Poll::Pending;
             }
-            if !std::mem::take(&mut self.has_moved) {
+            if !std::mem::take(&mut self.has_moved) && self.place.0.has_place() {
                 return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the client is silent"));
             }
             self.patience.as_mut().reset(Instant::now() + self.limits.idle_max);

@@ -312,6 +312,17 @@ mod tests {
         handle.close();
         assert_eq!(reading.await.unwrap(), io::ErrorKind::ConnectionAborted);
     }
+
+    /// Guards against a request that is cut off while it waits for a lock.
+    #[tokio::test]
+    async fn a_connection_without_a_place_may_be_silent() {
+        let (connections, address) = listening(9, Duration::from_millis(20)).await;
+        let _client = TcpStream::connect(&address).await.unwrap();
+        let mut connection = std::pin::pin!(connections).next().await.unwrap().unwrap();
+        connection.connect_info().leave_place();
+        assert!(tokio::time::timeout(Duration::from_millis(200), connection.read_u8()).await.is_err());
+    }
+
     /// Guards against a cluster that is encrypted only for those who want it.
     #[tokio::test]
     async fn plain_text_is_refused_if_encryption_is_demanded() {

@@ -1,7 +1,7 @@
-//! Serves HTTP/1 with limits on what slow or silent clients can hold. Handlers find the [`ConnectionHandle`](connections::ConnectionHandle) in the extensions
+//! Serves HTTP/1 with limits on what slow or silent clients can hold. Handlers find the [`ConnectionHandle`] in the extensions
 //! of a request, and [`gate`](crate::security::gate) finds the sender.
 
-use crate::network::connections::{self, Connection};
+use crate::network::connections::{self, Connection, ConnectionHandle};
 use crate::network::drained_body::DrainedBody;
 use crate::observation::audit::AuditLog;
 use axum::Router;
@@ -24,7 +24,7 @@ use tonic::transport::server::Connected;
 
 /// How long a client may take for a request's headers. Also how long a connection may be idle between two requests.
 const HEADERS_MAX: Duration = Duration::from_secs(30);
-/// How long a request may take, including its body.
+/// How long a request may take, including its body. A request whose connection has left its place has no limit.
 const REQUEST_MAX: Duration = Duration::from_secs(60);
 
 /// Serves until `shutdown` resolves, then finishes open requests.
@@ -72,8 +72,13 @@ async fn serve_connection(connection: Connection, router: Router, mut stopping: 
 }
 
 async fn bound_time(request: Request, next: Next) -> Response {
-    let request = request.map(|body| Body::new(DrainedBody::new(body)));
-    let late =
-        |_| (StatusCode::REQUEST_TIMEOUT, "the request took more than a minute; send it faster\n").into_response();
-    tokio::time::timeout(REQUEST_MAX, next.run(request)).await.unwrap_or_else(late)
+    let connection = request.extensions().get::<ConnectionHandle>().cloned();
+    let mut answer = pin!(next.run(request.map(|body| Body::new(DrainedBody::new(body)))));
+    match tokio::time::timeout(REQUEST_MAX, &mut answer).await {
+        Ok(response) => response,
+        Err(_) if connection.is_some_and(|connection| !connection.has_place()) => answer.await,
+        Err(_) => {
+            (StatusCode::REQUEST_TIMEOUT, "the request took more than a minute; send it faster\n").into_response()
+        }
+    }
 }

@@ -168,7 +168,7 @@ impl ConnectionHandle {
         });
     }
 
-    /// The connection no longer counts for its listener, and is never replaced. The caller must limit such connections.
+    /// The connection no longer counts for its listener, and is never replaced or ended for its silence. The caller must limit such connections.
     pub fn leave_place(&self) {
         let Shared { places, index, has_place, .. } = &*self.0;
         if has_place.swap(false, Ordering::Relaxed) {
@@ -178,6 +178,10 @@ impl ConnectionHandle {
             drop(taken);
             places.freed.notify_one();
         }
+    }
+
+    pub(crate) fn has_place(&self) -> bool {
+        self.0.has_place.load(Ordering::Relaxed)
     }
 
     /// Where the other end is.

@@ -6,10 +6,10 @@ use std::fmt::{Display, Write};
 
 /// The text of events that leave together.
 #[derive(Default)]
-pub(super) struct Burst(pub(super) String);
+pub(crate) struct Burst(pub(super) String);
 
 impl Burst {
-    pub(super) fn of(event: &Value) -> Burst {
+    pub(crate) fn of(event: &Value) -> Burst {
         let mut burst = Burst::default();
         burst.add(event);
         burst
@@ -22,7 +22,7 @@ impl Burst {
     }
 
     /// The last event gets the ID.
-    pub(super) fn end(mut self, id: Option<&str>) -> Bytes {
+    pub(crate) fn end(mut self, id: Option<&str>) -> Bytes {
         if let Some(id) = id {
             let _infallible = writeln!(self.0, "id: {id}");
         }

@@ -39,10 +39,13 @@ impl Watched {
         cursor
     }
 
+    pub(super) fn fitted(self, target: &WatchTarget, text: &str) -> Result<Cursor, Error> {
+        text.parse::<Cursor>()?.fitted(self.cluster, self.partition_count, target)
+    }
+
     /// The positions of an ID, or why this watch can't continue there.
     pub(super) fn parse(self, target: &WatchTarget, id: &str) -> Result<Vec<LogPosition>, String> {
-        let cursor = id.parse().and_then(|cursor: Cursor| cursor.fitted(self.cluster, self.partition_count, target));
-        let positions = self.positions(&cursor.map_err(|error: Error| error.to_string())?);
+        let positions = self.positions(&self.fitted(target, id).map_err(|error| error.to_string())?);
         positions
             .ok_or_else(|| "the ID is of a watch that had not loaded yet; start again with with_current=true".into())
     }

@@ -10,7 +10,7 @@ use crate::turns;
 use bytes::Bytes;
 use client::json::watch_event;
 use client::{Error, LogPosition, WatchEvent, WatchFrom, WatchTarget};
-use daemon::connections::{ConnectionHandle, files_max};
+use daemon::connections::ConnectionHandle;
 use daemon::gate::Principal;
 use dispatcher::ClusterClient;
 use dispatcher::feeds::{Feeds, event_bytes, ready_events};
@@ -22,7 +22,6 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-const EVENT_STREAMS_MAX: usize = 10_000;
 /// Each has a watch of its own, which can hold a few mebibytes.
 const CATCHING_UP_MAX: usize = 32;
 /// How long an event stream waits for a permit to catch up.
@@ -35,13 +34,12 @@ const SMALL_BYTES: usize = 1 << 10;
 /// A client that leaves its events unread for this long is cut off.
 const UNREAD_MAX: Duration = Duration::from_secs(15);
 /// How often something is sent when nothing changes. It keeps the connection open, and shows whether the client is there.
-const ALIVE_EVERY: Duration = Duration::from_secs(10);
+pub(crate) const ALIVE_EVERY: Duration = Duration::from_secs(10);
 
 /// What all event streams of a node share.
 pub(crate) struct Watches {
     cluster: Arc<ClusterClient>,
     feeds: Feeds<Changes>,
-    pub(super) places: Arc<Semaphore>,
     catching_up: Semaphore,
     sending_bytes: Semaphore,
 }
@@ -51,7 +49,6 @@ impl Watches {
         Watches {
             feeds: Feeds::new(cluster.clone()),
             cluster,
-            places: Arc::new(Semaphore::new(EVENT_STREAMS_MAX.min(files_max() / 2))),
             catching_up: Semaphore::new(CATCHING_UP_MAX),
             sending_bytes: Semaphore::new(SENDING_BYTES_MAX),
         }

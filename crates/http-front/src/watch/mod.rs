@@ -2,7 +2,7 @@
 //!
 //! Each event is a JSON object in the words of `dhtctl watch --output json`. Events that are ready together leave together, and
 //! the last of them has an ID: see [`event_id`]. A client that sends it as `Last-Event-ID` gets everything after it, also from
-//! another node.
+//! another node. A browser can't set that header, so its first request has a `cursor` in the URL.
 //!
 //! Changes are not kept for ever. If some are lost, the watch starts again with the current values (`with_current`), or says
 //! so and ends. A client that does not read is cut off, and can continue later.
@@ -12,18 +12,20 @@ mod event_id;
 mod event_stream;
 mod feed;
 
-pub(super) use event_stream::Watches;
+pub(super) use burst::Burst;
+pub(super) use event_stream::{ALIVE_EVERY, Watches};
 
 use super::answer::{bad_request, refusal};
+use super::coordination::holders;
 use super::gateway::Gateway;
 use super::principals::denial;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, Query, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use client::WatchTarget;
+use client::{Error, WatchTarget};
 use daemon::connections::ConnectionHandle;
 use daemon::gate::Principal;
 use event_id::Watched;
@@ -46,6 +48,9 @@ const RETRY_MS: u32 = 1000;
 pub(super) struct Wanted {
     key: Option<String>,
     prefix: Option<String>,
+    lock: Option<String>,
+    /// Begin after this one, unless the request has a `Last-Event-ID`.
+    cursor: Option<String>,
     /// Begin with the current values.
     #[serde(default)]
     with_current: bool,
@@ -59,7 +64,16 @@ pub(super) async fn watch(
     wanted: Result<Query<Wanted>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    let response = begin(&gateway, all, principal, connection, wanted, &headers).await;
+    let mut response = match wanted {
+        Ok(Query(Wanted { lock: Some(name), key: None, prefix: None, cursor: None, .. })) => {
+            holders::observe(&gateway, &principal, &connection, &name).await.unwrap_or_else(|refusal| refusal)
+        }
+        wanted => begin(&gateway, all, principal, connection, wanted, &headers).await,
+    };
+    if response.status() == StatusCode::OK {
+        // The connection has no place for further requests.
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
     let is_temporary = [StatusCode::SERVICE_UNAVAILABLE, StatusCode::TOO_MANY_REQUESTS].contains(&response.status());
     let accepted = headers.get(header::ACCEPT).and_then(|accepted| accepted.to_str().ok());
     if is_temporary && accepted.is_some_and(|accepted| accepted.contains(EVENT_STREAM)) {
@@ -70,7 +84,7 @@ pub(super) async fn watch(
     response
 }
 
-fn events(body: Body) -> Response {
+pub(super) fn events(body: Body) -> Response {
     ([(header::CONTENT_TYPE, EVENT_STREAM), (header::CACHE_CONTROL, "no-store")], body).into_response()
 }
 
@@ -82,18 +96,15 @@ async fn begin(
     wanted: Result<Query<Wanted>, QueryRejection>,
     headers: &HeaderMap,
 ) -> Response {
-    let (target, with_current) = match wanted {
-        Ok(Query(Wanted { key: Some(key), prefix: None, with_current })) => {
-            (WatchTarget::Key(key.into()), with_current)
-        }
-        Ok(Query(Wanted { key: None, prefix: Some(prefix), with_current })) => {
-            (WatchTarget::Prefix(prefix.into()), with_current)
-        }
-        Ok(_) => return bad_request("GET", "give ?key=K or ?prefix=P, and optionally &with_current=true"),
-        Err(rejection) => {
-            let error = format!("{}; give ?key=K or ?prefix=P, and &with_current=true", rejection.body_text());
-            return bad_request("GET", &error);
-        }
+    const USAGE: &str = "give ?key=K or ?prefix=P, and optionally &with_current=true and &cursor=C; or give ?lock=NAME";
+    let Wanted { key, prefix, lock, cursor, with_current } = match wanted {
+        Ok(Query(wanted)) => wanted,
+        Err(rejection) => return bad_request("GET", &format!("{}; {USAGE}", rejection.body_text())),
+    };
+    let target = match (key, prefix, lock) {
+        (Some(key), None, None) => WatchTarget::Key(key.into()),
+        (None, Some(prefix), None) => WatchTarget::Prefix(prefix.into()),
+        _ => return bad_request("GET", USAGE),
     };
     let view = match gateway.status() {
         Ok(status) => status.view,
@@ -116,14 +127,19 @@ async fn begin(
             "no partitions are assigned yet; start more storage nodes",
         );
     }
-    let Ok(place) = all.places.clone().try_acquire_owned() else {
+    let watched = Watched::of(&target, &view);
+    // Without this, a browser would connect again and again.
+    if let Some(Err(Error::Invalid(why))) = cursor.as_deref().map(|cursor| watched.fitted(&target, cursor)) {
+        return bad_request("GET", &format!("`cursor`: {why}"));
+    }
+    let Ok(place) = gateway.long_requests.clone().try_acquire_owned() else {
         let error = "too many watches at this node; use another one, or the client library";
         return refusal(StatusCode::TOO_MANY_REQUESTS, "GET", error);
     };
     connection.leave_place();
     let last_id = headers.get("last-event-id").filter(|id| !id.is_empty());
-    let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
-    let ((body, bursts), watched) = (mpsc::channel(1), Watched::of(&target, &view));
+    let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned()).or(cursor);
+    let (body, bursts) = mpsc::channel(1);
     let sent_at = Instant::now();
     let stream =
         EventStream { all, principal: principal.clone(), target, watched, with_current, body, connection, sent_at };
@@ -136,7 +152,5 @@ async fn begin(
         }
         drop(place);
     });
-    let response = events(Body::from_stream(ReceiverStream::new(bursts).map(Ok::<Bytes, Infallible>)));
-    // The connection has no place for further requests.
-    ([(header::CONNECTION, "close")], response).into_response()
+    events(Body::from_stream(ReceiverStream::new(bursts).map(Ok::<Bytes, Infallible>)))
 }

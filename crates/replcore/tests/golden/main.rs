@@ -40,6 +40,7 @@ scripts![
     fencing_ended_grants,
     fencing_tokens,
     forgetting_requests,
+    idempotency_keys,
     key_expiry,
     learner_has_no_vote,
     lease_keys,

@@ -15,6 +15,10 @@ pub(crate) fn show_all(config: &Config) {
     describe_counter!("storaged_request_errors_total", "Requests that were not carried out, by the reason");
     show_counter("storaged_forwarded_total", "Requests forwarded to another node");
     show_counter("storaged_early_answers_total", "Forwarded requests that this node has confirmed itself");
+    show_counter(
+        "storaged_repeated_requests_total",
+        "HTTP requests that got the answer to an earlier one with their key",
+    );
     show_counter("storaged_messages_sent_total", "Replication messages sent to peers");
     show_counter("storaged_messages_received_total", "Replication messages received from peers");
     show_counter("storaged_peer_batches_total", "Batches of messages received from peers");

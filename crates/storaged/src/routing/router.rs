@@ -12,7 +12,7 @@ use daemon::gate::Principal;
 use dispatcher::Response;
 use replcore::Forwarder;
 use types::access::Sender;
-use types::{ErrorCode, Term};
+use types::{ErrorCode, ProtocolLevel, Term};
 use wire::requests::ClientOperation;
 
 /// A decoded request that has passed the checks of its limits.
@@ -77,6 +77,11 @@ pub(crate) fn route(
     if partition.0 >= view.partition_count.get() {
         let detail = format!("there is no {partition}; the cluster has {} partitions", view.partition_count.get());
         return refused(None, ErrorCode::Invalid, Some(&detail));
+    }
+    // P83 (protocol level).
+    if view.level < ProtocolLevel::V0_8 && operation.is_once() {
+        let detail = "an idempotency key needs protocol level 0.8; upgrade all servers, see dhtctl status";
+        return refused(None, ErrorCode::Refused, Some(detail));
     }
     if let ClientOperation::Collect(keys) = &operation
         && keys.iter().any(|key| view.partition_of(key) != partition)

@@ -10,6 +10,7 @@ use daemon::gate::Principal;
 use dispatcher::{KeyCount, Peer, ResponseSlot, Status};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use replcore::VersionOffset;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -39,6 +40,10 @@ impl dispatcher::Node for Admission {
 
     fn now_ms(&self) -> u64 {
         self.node().map_or(0, |node| node.clock.agreed_ms())
+    }
+
+    fn version_offset(&self) -> VersionOffset {
+        self.node().map(|node| node.session_state.version_offset()).unwrap_or_default()
     }
 
     fn attempt<'a>(

@@ -83,11 +83,11 @@ fn stored(node: &AcceptedNode, partitions: impl IntoIterator<Item = PartitionId>
     partitions.into_iter().map(|partition| stored.remove(&partition).unwrap_or_else(|| empty(partition))).collect()
 }
 
-/// The number of keys in each Redis database, without those of etcd namespaces. Empty if all keys are in database 0. `None` if
+/// The number of keys in each Redis database, without hidden ones. Empty if all keys are in database 0. `None` if
 /// a read fails, as it does when this node is no longer the primary.
 async fn by_database(node: &AcceptedNode, partition: u32) -> Option<Vec<u64>> {
     let partition = PartitionId(partition);
-    let has_none = async |prefix: &'static str| {
+    let has_none = async |prefix: &'static [u8]| {
         let page = page_of(node, partition, names_in(KeyRange::of_prefix(prefix.into()))).await?;
         Some(page.items.is_empty() && page.resume.is_none())
     };
@@ -95,12 +95,16 @@ async fn by_database(node: &AcceptedNode, partition: u32) -> Option<Vec<u64>> {
     let authority = ClientOperation::Get(namespaces::AUTHORITY.into());
     let is_its_home = authority.partition(node.view.borrow().partition_count) == partition;
     let has_authority = is_its_home && !matches!(request(node, partition, authority).await?, Answer::NotFound);
-    let (no_database, no_namespace) = tokio::join!(has_none(Database::RESERVED_PREFIX), has_none(namespaces::ROOT));
-    if !has_authority && no_database? && no_namespace? {
+    let (no_database, no_namespace, no_record) = tokio::join!(
+        has_none(Database::RESERVED_PREFIX.as_bytes()),
+        has_none(namespaces::ROOT.as_bytes()),
+        has_none(types::idempotency::ROOT),
+    );
+    if !has_authority && no_database? && no_namespace? && no_record? {
         return Some(Vec::new());
     }
     let mut counts = vec![0; Database::COUNT];
-    let mut next = Some(names_in(KeyRange { hides_namespaces: true, ..KeyRange::default() }));
+    let mut next = Some(names_in(KeyRange { hides_namespaces: true, hides_records: true, ..KeyRange::default() }));
     while let Some(query) = next {
         let page = page_of(node, partition, query.clone()).await?;
         page.items.iter().for_each(|item| counts[Database::split(&item.name).0.number()] += 1);

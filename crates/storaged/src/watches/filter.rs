@@ -8,12 +8,13 @@ use wire::{Malformed, v1};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Filter {
     Key(Bytes),
-    Prefix { prefix: Bytes, suffix: Bytes },
+    Prefix { prefix: Bytes, suffix: Bytes, with_records: bool },
 }
 
 impl Filter {
     /// The bytes are copied, because a slice would keep the whole message in memory for as long as the client watches.
     pub(super) fn of(request: &v1::WatchRequest) -> Result<Filter, Malformed> {
+        let with_records = request.with_records;
         match &request.filter {
             Some(v1::watch_request::Filter::Key(key)) => {
                 check_key(key)?;
@@ -24,9 +25,13 @@ impl Filter {
                 if !suffix.is_empty() {
                     check_key(suffix)?;
                 }
-                Ok(Filter::Prefix { prefix: Bytes::copy_from_slice(prefix), suffix: Bytes::copy_from_slice(suffix) })
+                Ok(Filter::Prefix {
+                    prefix: Bytes::copy_from_slice(prefix),
+                    suffix: Bytes::copy_from_slice(suffix),
+                    with_records,
+                })
             }
-            None => Ok(Filter::Prefix { prefix: Bytes::new(), suffix: Bytes::new() }),
+            None => Ok(Filter::Prefix { prefix: Bytes::new(), suffix: Bytes::new(), with_records }),
         }
     }
 
@@ -48,7 +53,7 @@ impl Filter {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Filter::Key(key) => key.len(),
-            Filter::Prefix { prefix, suffix } => prefix.len() + suffix.len(),
+            Filter::Prefix { prefix, suffix, .. } => prefix.len() + suffix.len(),
         }
     }
 
@@ -56,7 +61,8 @@ impl Filter {
         match self {
             Filter::Key(watched) => key == watched,
             _ if types::namespaces::is_secret(key) => false,
-            Filter::Prefix { prefix, suffix } => key.starts_with(prefix) && key.ends_with(suffix),
+            Filter::Prefix { with_records: false, .. } if types::idempotency::is_record(key) => false,
+            Filter::Prefix { prefix, suffix, .. } => key.starts_with(prefix) && key.ends_with(suffix),
         }
     }
 

@@ -51,8 +51,12 @@ mod tests {
     #[test]
     fn a_key_finds_exactly_its_watches() {
         let names = ["", "a", "ab", "abc", "b", "ba"].map(Bytes::from);
-        let both =
-            |name: &Bytes| [Filter::Key(name.clone()), Filter::Prefix { prefix: name.clone(), suffix: Bytes::new() }];
+        let both = |name: &Bytes| {
+            [
+                Filter::Key(name.clone()),
+                Filter::Prefix { prefix: name.clone(), suffix: Bytes::new(), with_records: false },
+            ]
+        };
         let mut open: Vec<(u64, Filter)> = (0..).zip(names.iter().chain(&names).flat_map(both)).collect();
         let mut index = Index::default();
         open.iter().for_each(|(id, filter)| index.insert(filter, *id));

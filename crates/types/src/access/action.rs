@@ -2,9 +2,9 @@
 
 use super::permission::Permission;
 use super::users::User;
-use crate::namespaces;
 use crate::request::{Condition, Fence, Mutation};
 use crate::transaction::Transaction;
+use crate::{idempotency, namespaces};
 use bytes::Bytes;
 
 /// How much of a key an error shows.
@@ -96,6 +96,9 @@ pub fn may(user: &User, action: &Action<'_>) -> Result<(), Denied> {
     // A tenant has `write` for its namespace, but may use it only through a front.
     let needs_write = |key: &[u8]| {
         needs(Permission::Write, key)?;
+        if idempotency::is_record(key) {
+            needs(Permission::Operate, b"")?;
+        }
         match namespaces::contains(key) && !user.permissions.allow(Permission::Operate, b"") {
             true => Err(Denied::NotAllowed {
                 user: user.name.clone(),
@@ -116,8 +119,12 @@ pub fn may(user: &User, action: &Action<'_>) -> Result<(), Denied> {
         None => Ok(()),
         Some(fence) => needs(Permission::Lock, &fence.name),
     };
+    // P113 (idempotency keys): a user who writes may create its own records, and read them.
+    let is_own_record =
+        |key: &[u8]| idempotency::is_of(key, &user.name) && user.permissions.allow_some(Permission::Write);
     match action {
         Action::Look => Ok(()),
+        Action::Read(names) if is_own_record(names) => Ok(()),
         Action::Operate => needs(Permission::Operate, b""),
         Action::Read(names) => needs(Permission::Read, names),
         Action::Write(key) => needs_write(key),
@@ -129,7 +136,8 @@ pub fn may(user: &User, action: &Action<'_>) -> Result<(), Denied> {
         Action::Transact(Transaction { conditions, then, otherwise, fence }) => {
             conditions.iter().try_for_each(|(key, condition)| needs_condition(key, condition))?;
             // Of both branches, because nobody knows yet which one will be carried out.
-            for operation in then.iter().chain(otherwise) {
+            for operation in then.iter().chain(otherwise).filter(|step| !(step.is_once() && is_own_record(step.key())))
+            {
                 if operation.writes() {
                     needs_write(operation.key())?;
                 }

@@ -215,6 +215,10 @@ impl Leases {
         }
     }
 
+    pub(super) fn claims_over_through(&self, lease: LeaseId) -> u64 {
+        self.get(lease).map_or(0, |lease| lease.claims_over_through)
+    }
+
     /// Records that a claim is over. A delayed copy of it will be refused.
     pub(super) fn claim_over(&mut self, lease: LeaseId, number: u64) {
         if let Some(lease) = self.leases.get_mut(&lease) {

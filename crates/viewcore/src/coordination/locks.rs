@@ -79,6 +79,12 @@ impl Locks {
         self.get(name).filter(|lock| is_of(&lock.holder.claim, lease, number)).map(|lock| lock.holder.token)
     }
 
+    /// The token, if the claim's client holds the lock, and it ends with the claim's lease.
+    pub(super) fn token_of_client(&self, name: &str, claim: &Claim) -> Option<FencingToken> {
+        let Holding { claim: held, token } = &self.get(name)?.holder;
+        (held.bound && Identity::Lease.is_same(held, claim)).then_some(*token)
+    }
+
     /// Whether the grant with this token still lasts.
     pub fn is_held_with(&self, token: FencingToken) -> bool {
         self.held.contains(&token)

@@ -94,6 +94,13 @@ impl Coordination {
         }
     }
 
+    /// A claim of this lease on this lock is late unless it has a greater number.
+    pub fn newest_claim(&self, name: &str, lease: LeaseId) -> u64 {
+        let claims = self.locks.get(name).into_iter().flat_map(|lock| lock.queue.iter().chain([&lock.holder.claim]));
+        let numbers = claims.filter(|claim| claim.lease == lease).map(|claim| claim.number);
+        numbers.fold(self.leases.claims_over_through(lease), u64::max)
+    }
+
     /// Applies one request. The names of all locks that got another holder or queue are added to `touched`. Like
     /// [`ClusterState::apply`](crate::ClusterState::apply), this is deterministic.
     ///
@@ -135,6 +142,14 @@ impl Coordination {
             }
             Request::Acquire { name, claim, wait } => {
                 self.locks.acquire(&mut self.leases, name, (claim, Identity::Lease), *wait, touched)
+            }
+            Request::AcquireOrKeep { name, claim, wait } => {
+                let done = match self.locks.token_of_client(name, claim) {
+                    Some(token) => Done::Held(token),
+                    None => self.locks.acquire(&mut self.leases, name, (claim, Identity::Lease), *wait, touched)?,
+                };
+                self.leases.keep_alive(claim.lease);
+                Ok(done)
             }
             Request::AcquireByName { name, claim, wait } => {
                 self.locks.acquire(&mut self.leases, name, (claim, Identity::Name), *wait, touched)

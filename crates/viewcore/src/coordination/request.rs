@@ -92,6 +92,16 @@ pub enum Request {
         ttl_ms: u64,
         lock: FreeLock,
     },
+    /// P114 (a lease's own grant): as [`Request::Acquire`], and renews the lease. If the client holds the lock with this lease, that
+    /// grant stays.
+    AcquireOrKeep {
+        /// The name of the lock.
+        name: String,
+        /// The client and its lease.
+        claim: Claim,
+        /// Whether to wait if another client holds the lock.
+        wait: bool,
+    },
 }
 
 impl Request {
@@ -121,9 +131,9 @@ impl Request {
                 Err(Refusal::Invalid(format!("no cluster has issued the lease ID {through}")))
             }
             Request::RetireTokens(_) | Request::SkipNumbers(_) | Request::RetireLeases(_) => Ok(()),
-            Request::Acquire { name, claim, .. } | Request::AcquireByName { name, claim, .. } => {
-                check_claim(name, &claim.client, &claim.value)
-            }
+            Request::Acquire { name, claim, .. }
+            | Request::AcquireByName { name, claim, .. }
+            | Request::AcquireOrKeep { name, claim, .. } => check_claim(name, &claim.client, &claim.value),
             Request::Release { name, client, .. } => {
                 check_lock_name(name)?;
                 check_name("client", client)

@@ -114,7 +114,7 @@ impl goldenscript::Runner for World {
                 let id = lease(args.next_pos().ok_or("which?")?)?;
                 self.apply(&Request::Revoke(id))
             }
-            // lock NAME CLIENT on=LEASE claim=N [bound=no] [wait=no] [level=0.7]
+            // lock NAME CLIENT on=LEASE claim=N [bound=no] [wait=no] [level=0.7] [keep=yes]
             "lock" => {
                 let name = args.next_pos().ok_or("which?")?.to_owned();
                 let claim = Claim {
@@ -126,6 +126,7 @@ impl goldenscript::Runner for World {
                 };
                 let wait = args.take_key("wait") != Some("no");
                 match args.take_key("level") {
+                    _ if args.take_key("keep").is_some() => self.apply(&Request::AcquireOrKeep { name, claim, wait }),
                     Some("0.7") => self.apply(&Request::AcquireByName { name, claim, wait }),
                     _ => self.apply(&Request::Acquire { name, claim, wait }),
                 }
@@ -198,7 +199,7 @@ fn restored(coordination: &Coordination) -> Coordination {
 /// Guards against unintended changes in which client holds a lock, and in when a lease ends.
 #[test]
 fn scripts() {
-    for name in ["leases", "locks", "delayed_requests", "leases_with_locks"] {
+    for name in ["leases", "locks", "delayed_requests", "leases_with_locks", "kept_grants"] {
         goldenscript::run(&mut World::default(), format!("tests/scripts/{name}")).unwrap();
     }
 }

@@ -336,10 +336,10 @@ async fn hold_locks(granted: &Granted) {
             claim: 1,
             bound: true,
             value: Vec::new().into(),
-            wait: false,
+            ..Default::default()
         };
         let replies = ask(Request::Acquire(acquire)).await;
-        let [Reply::Held(v1::LockHeld { token })] = replies[..] else { panic!("{replies:?}") };
+        let [Reply::Held(v1::LockHeld { token, .. })] = replies[..] else { panic!("{replies:?}") };
         let before = granted.tokens.lock().unwrap().last().copied();
         assert!(before.is_none_or(|before| before < token), "token {token} after {before:?}");
         granted.tokens.lock().unwrap().push(token);

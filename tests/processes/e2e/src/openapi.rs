@@ -70,7 +70,7 @@ impl Description {
         let list = |keyword: &Value| keyword.as_array().cloned().unwrap_or_else(|| vec![keyword.clone()]);
         for (keyword, wanted) in schema.as_object().with_context(|| format!("{at} has no schema"))? {
             match keyword.as_str() {
-                "description" => {}
+                "description" | "format" => {}
                 "$ref" => self.fits(self.resolve(schema)?, value, at)?,
                 "type" => {
                     let has = match value {

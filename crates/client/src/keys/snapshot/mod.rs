@@ -5,14 +5,17 @@
 //! - `registration.rs`: keeps the snapshot open at the primaries, and ends it
 //! - `source.rs`: lets lists, scans and counts read in it
 //! - `paging.rs`: gives a single scan or count its instant, with a snapshot only if it needs one
+//! - `next_page.rs`: pages for a caller that keeps no connection
 //! - `restarts.rs`: when such a call starts again
 
+mod next_page;
 mod opening;
 mod paging;
 mod registration;
 mod restarts;
 mod source;
 
+pub use next_page::NextPage;
 pub(super) use paging::Paging;
 pub(super) use registration::Registration;
 pub(super) use restarts::Restarts;
@@ -28,7 +31,7 @@ use crate::keys::watch::{Cursor, WatchTarget};
 use bytes::Bytes;
 use source::Location;
 use std::sync::Arc;
-use types::{ErrorCode, ProtocolLevel};
+use types::{ErrorCode, ProtocolLevel, View};
 use wire::requests::check_key;
 
 /// The keys of a prefix at one instant. Cheap to clone. It ends when its last clone and its last scan are dropped.
@@ -75,19 +78,22 @@ impl Client {
 
     /// Refuses a call that nodes of 0.7 can't serve.
     pub(crate) fn check_has_snapshots(&self, what: &str) -> Result<(), Error> {
-        let view = self.view();
-        if !view.has_map() {
-            return Err(Error::NotDone { code: ErrorCode::NotBootstrapped, message: NO_MAP.to_owned() });
-        }
-        if view.level < ProtocolLevel::V0_8 {
-            let message = format!(
-                "{what} needs protocol level 0.8, and the cluster has {}; upgrade all servers, see dhtctl status",
-                view.level
-            );
-            return Err(Error::NotDone { code: ErrorCode::Refused, message });
-        }
-        Ok(())
+        check_has_snapshots(&self.view(), what)
     }
+}
+
+fn check_has_snapshots(view: &View, what: &str) -> Result<(), Error> {
+    if !view.has_map() {
+        return Err(Error::NotDone { code: ErrorCode::NotBootstrapped, message: NO_MAP.to_owned() });
+    }
+    if view.level < ProtocolLevel::V0_8 {
+        let message = format!(
+            "{what} needs protocol level 0.8, and the cluster has {}; upgrade all servers, see dhtctl status",
+            view.level
+        );
+        return Err(Error::NotDone { code: ErrorCode::Refused, message });
+    }
+    Ok(())
 }
 
 impl Snapshot {

@@ -5,6 +5,8 @@ use crate::keys::pager::Pager;
 use crate::keys::ranges::RangeReader;
 use bytes::Bytes;
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -24,6 +26,7 @@ pub(in crate::keys) struct Registration {
     pub(super) id: RangeSnapshotId,
     /// `None` once it is closed.
     needed: watch::Sender<Option<KeyRange>>,
+    is_left_open: Arc<AtomicBool>,
 }
 
 impl Registration {
@@ -32,8 +35,15 @@ impl Registration {
         let random =
             getrandom::u64().map_err(|error| Error::Usage(format!("the system has no random numbers: {error}")))?;
         let (id, (needed, receiver)) = (RangeSnapshotId(random.max(1)), watch::channel(Some(range.clone())));
-        tokio::spawn(Keeper { reader: reader.clone(), id }.run(range.clone(), receiver));
-        Ok(Registration { id, needed })
+        let is_left_open = Arc::<AtomicBool>::default();
+        let keeper = Keeper { reader: reader.clone(), id, is_left_open: is_left_open.clone() };
+        tokio::spawn(keeper.run(range.clone(), receiver));
+        Ok(Registration { id, needed, is_left_open })
+    }
+
+    /// Ends the renewals, but not the snapshot.
+    pub(super) fn leave_open(self) {
+        self.is_left_open.store(true, Ordering::Release);
     }
 
     /// The keys before this one will not be read again, so their old values may go.
@@ -50,6 +60,7 @@ impl Registration {
 struct Keeper {
     reader: RangeReader,
     id: RangeSnapshotId,
+    is_left_open: Arc<AtomicBool>,
 }
 
 impl Keeper {
@@ -61,7 +72,9 @@ impl Keeper {
             () = async { needed.wait_for(Option::is_none).await.map(drop).unwrap_or_default() } => {}
             _never = renewals => {}
         }
-        let _late = timeout(CLOSING_MAX, self.keep(whole.before(Bytes::new()))).await;
+        if !self.is_left_open.load(Ordering::Acquire) {
+            let _late = timeout(CLOSING_MAX, keep(&self.reader, self.id, whole.before(Bytes::new()))).await;
+        }
     }
 
     async fn renew(&self, mut needed: watch::Receiver<Option<KeyRange>>) -> Infallible {
@@ -69,18 +82,18 @@ impl Keeper {
             let _unchanged = timeout(RENEW_EVERY, needed.changed()).await;
             let (range, began) = (needed.borrow_and_update().clone(), Instant::now());
             if let Some(range) = range {
-                self.keep(range).await;
+                keep(&self.reader, self.id, range).await;
             }
             sleep((GAP_TIMES * began.elapsed()).clamp(GAP_MIN, RENEW_EVERY)).await;
         }
     }
+}
 
-    /// If this fails too often, the reader finds out with its next read.
-    async fn keep(&self, range: KeyRange) {
-        let partitions = self.reader.partitions_of(&range).into_iter().map(|id| (id, Seq(0)));
-        let query = RangeQuery { snapshot: Some(self.id), ..RangeQuery::new(range, RangePurpose::Keep) };
-        if let Err(error) = Pager::asking(&self.reader, &query, partitions).round().await {
-            tracing::debug!(%error, "a snapshot was not renewed");
-        }
+/// Says that this part of a snapshot is still needed. An empty one ends it. If this fails too often, the reader finds out with its next read.
+pub(super) async fn keep(reader: &RangeReader, id: RangeSnapshotId, range: KeyRange) {
+    let partitions = reader.partitions_of(&range).into_iter().map(|id| (id, Seq(0)));
+    let query = RangeQuery { snapshot: Some(id), ..RangeQuery::new(range, RangePurpose::Keep) };
+    if let Err(error) = Pager::asking(reader, &query, partitions).round().await {
+        tracing::debug!(%error, "a snapshot was not renewed");
     }
 }

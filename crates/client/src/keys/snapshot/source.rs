@@ -32,7 +32,7 @@ struct InSnapshot {
 impl RangeReader {
     pub(in crate::keys) fn in_snapshot(&self, location: &Arc<Location>) -> RangeReader {
         let source = Arc::new(InSnapshot { outside: self.source.clone(), location: location.clone() });
-        RangeReader { source, hides_namespaces: self.hides_namespaces, instant: Instants::Given }
+        RangeReader { source, instant: Instants::Given, ..*self }
     }
 }
 
@@ -61,7 +61,7 @@ impl Source for InSnapshot {
     fn read_key(&self, key: Bytes) -> BoxFuture<'_, Result<Option<Found>, Error>> {
         let partition = self.view().partition_of(&key);
         let mut query = RangeQuery { bytes_max: VALUE_BYTES_MAX, ..RangeQuery::of_key(key) };
-        query.range.hides_namespaces = self.location.range.hides_namespaces;
+        query.range = query.range.hiding_like(&self.location.range);
         Box::pin(async move {
             let part = self.read_range(RangeRead::of_partition(partition, query)).await?.pop();
             let item = part.ok_or_else(no_partition_answered)?.page.items.pop();

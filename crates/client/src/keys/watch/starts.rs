@@ -70,6 +70,7 @@ impl Wanted {
             subscriptions,
             suffix: suffix.into(),
             essential: self.purpose.rank() == Rank::Essential,
+            with_records: self.is_backup() || !self.client.hides_records,
         }
     }
 

@@ -67,14 +67,9 @@ impl OldValue {
 }
 
 /// A range that doesn't keep the message in which it has arrived.
-fn copy_of(KeyRange { prefix, start, end, hides_namespaces }: &KeyRange) -> KeyRange {
+fn copy_of(range @ KeyRange { prefix, start, end, .. }: &KeyRange) -> KeyRange {
     let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
-    KeyRange {
-        prefix: copy(prefix),
-        start: copy(start),
-        end: end.as_ref().map(copy),
-        hides_namespaces: *hides_namespaces,
-    }
+    KeyRange { prefix: copy(prefix), start: copy(start), end: end.as_ref().map(copy), ..*range }
 }
 
 impl RangeSnapshot {

@@ -189,7 +189,7 @@ impl Primary {
         let next = local.data.log.last().seq.next();
         let outcome = evaluation::combine(succeeded, &own.result, Some(next), std::iter::empty());
         let seen = own.seen;
-        let mut changes = own.into_branch(succeeded);
+        let mut changes = own.into_decided(&proposal.parts[0].1, &outcome);
         let failed = evaluation::cancelling_step(proposal.on_failure, &outcome, proposal.parts.iter().map(|it| &it.1));
         let is_settled = fails_for_good(local, proposal);
         if (changes.is_empty() && !must_log(proposal.logs_outcome && !is_settled, &outcome)) || failed.is_some() {
@@ -408,7 +408,7 @@ impl Primary {
                 _ => unchanged.push(*partition),
             }
         }
-        let mut changes = attempt.own.into_branch(succeeded);
+        let mut changes = attempt.own.into_decided(&attempt.part, &outcome);
         if !decision.participants.is_empty() {
             let key = RecordKey { kind: RecordKind::Decision, name: id.to_name() };
             changes.push(Change { key, value: Some(decision.encode()) });

@@ -12,7 +12,7 @@ use types::limits::{
     HASH_FIELDS_MAX, SMALL_TRANSACTION_STEPS_MAX, TRANSACTION_READ_BYTES_MAX, TRANSACTION_WRITE_BYTES_MAX,
 };
 use types::{
-    Change, Condition, Edit, Excerpt, HashEdit, ListedRange, OnFailure, OperationResult, RecordKey, Seq,
+    Change, Condition, Edit, EditError, Excerpt, HashEdit, ListedRange, OnFailure, OperationResult, RecordKey, Seq,
     TransactionOperation, TransactionOutcome, TransactionPart, hash,
 };
 
@@ -55,6 +55,18 @@ impl EvaluatedPart {
     /// What one branch writes here.
     pub(super) fn into_branch(self, succeeded: bool) -> Vec<Change> {
         if succeeded { self.then } else { self.otherwise }
+    }
+
+    /// What the home writes with its decision. P113 (idempotency keys): its records get the outcome.
+    pub(super) fn into_decided(self, part: &TransactionPart, outcome: &TransactionOutcome) -> Vec<Change> {
+        let mut changes = self.into_branch(outcome.succeeded);
+        for (_, step) in part.branch(outcome.succeeded).iter().filter(|(_, step)| step.is_once()) {
+            let key = RecordKey::user(step.key().clone());
+            if let Some(value) = changes.iter_mut().find(|change| change.key == key).and_then(|it| it.value.as_mut()) {
+                *value = [&value[..], &outcome.encode()].concat().into();
+            }
+        }
+        changes
     }
 }
 
@@ -197,7 +209,9 @@ pub(super) fn cancelling_step<'a>(
     parts: impl Iterator<Item = &'a TransactionPart>,
 ) -> Option<FailedStep> {
     let (index, error) = (0..).zip(&outcome.results).find_map(|(index, result)| match result {
-        OperationResult::Refused(error) if on_failure == OnFailure::Cancel => Some((index, *error)),
+        OperationResult::Refused(error) if on_failure == OnFailure::Cancel || *error == EditError::Repeated => {
+            Some((index, *error))
+        }
         _ => None,
     })?;
     let step = parts.flat_map(|part| part.branch(outcome.succeeded)).find(|(place, _)| *place == index);

@@ -74,6 +74,12 @@ impl KeyState {
                 self.write(value.clone());
                 self.edited(None)
             }
+            Edit::Once { .. } if self.record.is_some() => OperationResult::Refused(EditError::Repeated),
+            Edit::Once { value, lifetime } => {
+                self.lifetime = Some(*lifetime);
+                self.write(value.clone());
+                OperationResult::Put { version: None, replaced: false }
+            }
             Edit::Delete => OperationResult::Deleted { existed: self.delete() },
             Edit::Hash(edit) => self.edit_hash(&[edit]).remove(0),
             Edit::Add(_) | Edit::AddDecimal(_) | Edit::Append(_) | Edit::Overwrite { .. } | Edit::UnlessHash(_)

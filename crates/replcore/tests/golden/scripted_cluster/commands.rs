@@ -628,7 +628,7 @@ impl ScriptedCluster {
 }
 
 /// `k/v` is a put, `k@` a read, and `k-` a delete. Edits see earlier ones: `k+5` adds 5, `k+v` appends another text,
-/// `k:20` expires at 20 ms after 2020 began, `k%4` puts a value with lease 4, and `k?` reads what they have done.
+/// `k:20` expires at 20 ms after 2020 began, `k%4` puts a value with lease 4, `k!` creates a record, and `k?` reads what they have done.
 fn operation(text: &str) -> TransactionOperation {
     let key = |key: &str| Bytes::copy_from_slice(key.as_bytes());
     let edit = |name, edit| TransactionOperation::Edit { key: key(name), condition: Condition::None, edit };
@@ -642,6 +642,9 @@ fn operation(text: &str) -> TransactionOperation {
     if let Some((name, lease)) = text.split_once('%') {
         let lifetime = NewLifetime::Begins(Lifetime::Lease(LeaseId(lease.parse().unwrap_or_default())));
         return edit(name, Edit::Set { value: key("leased"), lifetime });
+    }
+    if let Some(name) = text.strip_suffix('!') {
+        return edit(name, Edit::Once { value: key("head"), lifetime: Lifetime::until(YEAR_2020_MS + 100_000) });
     }
     if let Some(name) = text.strip_suffix('?') {
         return TransactionOperation::Inspect { key: key(name), value: Excerpt::Whole };

@@ -1,6 +1,6 @@
 //! Clients' requests, checked against the limits and translated.
 
-use types::{FencingToken, LeaseId, RequestId};
+use types::{FencingToken, LeaseId, ProtocolLevel, RequestId};
 use viewcore::coordination::{Claim, FreeLock, Refusal, Request, check_lock_name};
 use wire::convert::{Malformed, required};
 use wire::v1;
@@ -13,6 +13,7 @@ pub(super) enum ClientRequest {
     /// A change that the group has to commit.
     Change(Request),
     Grant(NewLease),
+    Acquire(Acquire),
     /// End a lease, and wait until its keys are gone. `with_progress` asks for an answer before that wait.
     Revoke {
         lease: LeaseId,
@@ -39,6 +40,26 @@ pub(super) struct NewLease {
     pub(super) is_repeated: bool,
 }
 
+pub(super) struct Acquire {
+    pub(super) name: String,
+    pub(super) claim: Claim,
+    pub(super) wait: bool,
+    pub(super) keeps_grant: bool,
+}
+
+impl Acquire {
+    /// P83 (protocol level): the request that all members understand.
+    pub(super) fn to_request(&self, level: ProtocolLevel) -> Result<Request, Refusal> {
+        let (name, claim, wait) = (self.name.clone(), self.claim.clone(), self.wait);
+        match (level >= ProtocolLevel::V0_8, self.keeps_grant) {
+            (true, true) => Ok(Request::AcquireOrKeep { name, claim, wait }),
+            (true, false) => Ok(Request::Acquire { name, claim, wait }),
+            (false, false) => Ok(Request::AcquireByName { name, claim, wait }),
+            (false, true) => Err(Refusal::Invalid("`keep_grant` needs protocol level 0.8; upgrade all servers".into())),
+        }
+    }
+}
+
 impl NewLease {
     pub(super) fn to_request(&self) -> Request {
         let NewLease { request, ttl_ms, .. } = *self;
@@ -56,6 +77,7 @@ impl ClientRequest {
         match self {
             ClientRequest::Change(request) => request.check(),
             ClientRequest::Grant(lease) => lease.to_request().check(),
+            ClientRequest::Acquire(acquire) => acquire.to_request(ProtocolLevel::V0_8)?.check(),
             ClientRequest::Observe(name) => check_lock_name(name),
             _ => Ok(()),
         }
@@ -86,7 +108,7 @@ impl TryFrom<v1::CoordinationRequest> for ClientRequest {
             Wire::Acquire(acquire) if acquire.claim == 0 => {
                 return Err(Malformed("the claim's number is 0; claims are numbered from 1".into()));
             }
-            Wire::Acquire(acquire) => ClientRequest::Change(Request::Acquire {
+            Wire::Acquire(acquire) => ClientRequest::Acquire(Acquire {
                 name: acquire.name,
                 claim: Claim {
                     client: acquire.client,
@@ -96,6 +118,7 @@ impl TryFrom<v1::CoordinationRequest> for ClientRequest {
                     value: acquire.value,
                 },
                 wait: acquire.wait,
+                keeps_grant: acquire.keep_grant,
             }),
             Wire::Release(release) => ClientRequest::Change(Request::Release {
                 name: release.name,

@@ -2,7 +2,7 @@
 
 use crate::lease_expiry::LeaseExpiry;
 use crate::raft::{Group, LockTable};
-use types::LeaseId;
+use types::{FencingToken, LeaseId};
 use viewcore::coordination::{Done, Lock, Refusal};
 use wire::v1;
 use wire::v1::coordination_refused::Reason;
@@ -18,7 +18,7 @@ pub(super) fn done(done: &Done) -> Reply {
             Reply::Granted(v1::LeaseGranted { lease: lease.0, ttl_ms, token: token.0 })
         }
         Done::Revoked(was_alive) => Reply::Revoked(v1::LeaseRevoked { was_alive, keys_remain: false }),
-        Done::Held(token) => Reply::Held(v1::LockHeld { token: token.0 }),
+        Done::Held(token) => Reply::Held(v1::LockHeld { token: token.0, ttl_ms: 0 }),
         Done::Queued { ahead } => Reply::Queued(v1::LockQueued { ahead: u32::try_from(ahead).unwrap_or(u32::MAX) }),
         Done::Released(was_held) => Reply::Released(v1::LockReleased { was_held }),
         Done::Abandoned => Reply::Abandoned(v1::ClaimAbandoned {}),
@@ -29,6 +29,21 @@ pub(super) fn done(done: &Done) -> Reply {
 }
 
 pub(super) fn refused(refusal: &Refusal) -> Reply {
+    Reply::Refused(refusal_of(refusal))
+}
+
+pub(super) fn held(table: &LockTable, token: FencingToken, lease: LeaseId) -> Reply {
+    let ttl_ms = table.read().leases().get(lease).map_or(0, |lease| lease.ttl_ms);
+    Reply::Held(v1::LockHeld { token: token.0, ttl_ms })
+}
+
+/// Tells a claim that is late which number to take.
+pub(super) fn late(table: &LockTable, name: &str, lease: LeaseId) -> Reply {
+    let newest_claim = table.read().newest_claim(name, lease);
+    Reply::Refused(v1::CoordinationRefused { newest_claim, ..refusal_of(&Refusal::Late) })
+}
+
+fn refusal_of(refusal: &Refusal) -> v1::CoordinationRefused {
     let (reason, holder) = match refusal {
         Refusal::NoLease(_) => (Reason::NoLease, String::new()),
         Refusal::HeldBy { holder } => (Reason::Held, holder.clone()),
@@ -36,7 +51,7 @@ pub(super) fn refused(refusal: &Refusal) -> Reply {
         Refusal::Invalid(_) => (Reason::Invalid, String::new()),
         Refusal::Full(_) => (Reason::Full, String::new()),
     };
-    Reply::Refused(v1::CoordinationRefused { reason: reason.into(), message: refusal.to_string(), holder })
+    v1::CoordinationRefused { reason: reason.into(), message: refusal.to_string(), holder, newest_claim: 0 }
 }
 
 /// A lease as clients see it; `None` if it has ended.

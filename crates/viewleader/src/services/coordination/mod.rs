@@ -20,7 +20,7 @@ mod request_batcher;
 use super::{LeadersService, no_leader};
 use crate::lease_expiry::LeaseExpiry;
 use crate::raft::{Group, LockTable};
-use client_request::{ClientRequest, NewLease};
+use client_request::{Acquire, ClientRequest, NewLease};
 use daemon::gate::Principal;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use types::limits::LOCK_WAITS_MAX;
 use types::{ErrorCode, FencingToken, LeaseId, ProtocolLevel};
-use viewcore::coordination::{self, Claim, Done, Refusal};
+use viewcore::coordination::{self, Done, Refusal};
 use wire::convert::{Malformed, error};
 use wire::v1;
 use wire::v1::coordination_reply::Reply;
@@ -83,7 +83,7 @@ impl CoordinationService {
         let share = OPEN_IN_ALL_MAX.saturating_sub(Arc::strong_count(&self.open)) / OPEN_SHARE;
         let is_held = |name| self.leaders.group.lock_table().read().locks().get(name).is_some();
         let may_wait = || match request {
-            ClientRequest::Change(coordination::Request::Acquire { name, wait: true, .. }) => is_held(name),
+            ClientRequest::Acquire(Acquire { name, wait: true, .. }) => is_held(name),
             other => matches!(other, ClientRequest::Observe(_)),
         };
         let is_full =
@@ -224,9 +224,7 @@ impl ClientStream {
             return self.send(number, reply).await;
         }
         let last = match request {
-            ClientRequest::Change(coordination::Request::Acquire { name, claim, wait }) => {
-                self.acquire(number, name, claim, wait).await
-            }
+            ClientRequest::Acquire(acquire) => self.acquire(number, acquire).await,
             ClientRequest::Change(coordination::Request::RetireTokens(through)) => self.retire_tokens(through).await,
             ClientRequest::Change(request) => self.change(request).await,
             ClientRequest::Grant(lease) => self.grant(lease).await,
@@ -252,10 +250,9 @@ impl ClientStream {
 
     /// Answers a request for a lease that does not exist or that the principal may not use, without committing the request.
     async fn check_lease(&self, request: &ClientRequest) -> Result<(), Reply> {
-        use coordination::Request::{Abandon, Acquire};
         let (lease, outcome) = match request {
-            ClientRequest::Change(Abandon { lease, .. }) => (*lease, Ok(Done::Abandoned)),
-            ClientRequest::Change(Acquire { claim, .. }) => (claim.lease, Err(Refusal::NoLease(claim.lease))),
+            ClientRequest::Change(coordination::Request::Abandon { lease, .. }) => (*lease, Ok(Done::Abandoned)),
+            ClientRequest::Acquire(Acquire { claim, .. }) => (claim.lease, Err(Refusal::NoLease(claim.lease))),
             _ => return Ok(()),
         };
         let (own, _) = self.own_leases(vec![lease]).await?;
@@ -327,25 +324,26 @@ impl ClientStream {
     }
 
     /// Takes a lock, and waits for it if the client wants that.
-    async fn acquire(&self, number: u64, name: String, claim: Claim, wait: bool) -> Reply {
-        let (lease, claim_number) = (claim.lease, claim.number);
+    async fn acquire(&self, number: u64, acquire: Acquire) -> Reply {
+        let level = self.group.state().borrow().level();
+        let request = match acquire.to_request(level) {
+            Ok(request) => request,
+            Err(refusal) => return refused(&refusal),
+        };
+        let (name, lease, claim_number) = (acquire.name, acquire.claim.lease, acquire.claim.number);
         // This begins before the claim is queued, so that no change is missed.
         let mut changes = self.group.lock_table().watch(&name);
-        let level = self.group.state().borrow().level();
-        // P83 (protocol level).
-        let request = match level >= ProtocolLevel::V0_8 {
-            true => coordination::Request::Acquire { name: name.clone(), claim, wait },
-            false => coordination::Request::AcquireByName { name: name.clone(), claim, wait },
-        };
         match self.requests.submit(request).await {
             Ok(Ok(Done::Queued { ahead })) => self.send(number, messages::done(&Done::Queued { ahead })).await,
+            Ok(Ok(Done::Held(token))) => return messages::held(self.group.lock_table(), token, lease),
             Ok(Ok(done)) => return messages::done(&done),
+            Ok(Err(Refusal::Late)) => return messages::late(self.group.lock_table(), &name, lease),
             Ok(Err(refusal)) => return refused(&refusal),
             Err(why) => return Reply::Error(why),
         }
         loop {
             match claim_state(self.group.lock_table(), &name, lease, claim_number) {
-                ClaimState::Holds(token) => return Reply::Held(v1::LockHeld { token: token.0 }),
+                ClaimState::Holds(token) => return messages::held(self.group.lock_table(), token, lease),
                 ClaimState::Waits => {}
                 ClaimState::LeaseEnded => return refused(&Refusal::NoLease(lease)),
                 ClaimState::Replaced => return refused(&Refusal::Late),

@@ -5,7 +5,7 @@
 //!
 //! P70 (one restore at a time): the lock of a restore needs no more than the permission to write the keys that it covers.
 
-use super::client_request::ClientRequest;
+use super::client_request::{Acquire, ClientRequest};
 use crate::raft::LockTable;
 use daemon::gate::Principal;
 use types::LeaseId;
@@ -40,7 +40,7 @@ pub(super) fn permitted(
         ClientRequest::Revoke { lease, .. } | ClientRequest::ListLeases(Some(lease)) => {
             use_lease(principal, *lease)?;
         }
-        ClientRequest::Change(Request::Acquire { name, claim, .. }) => {
+        ClientRequest::Acquire(Acquire { name, claim, .. }) => {
             if !(claim.bound && may_restore(principal, name)) {
                 principal.check(&Action::UseLock(name))?;
             }
@@ -63,7 +63,9 @@ pub(super) fn permitted(
             | Request::GrantWithLock { .. }
             | Request::KeepAlive(_)
             | Request::Revoke(_)
+            | Request::Acquire { .. }
             | Request::AcquireByName { .. }
+            | Request::AcquireOrKeep { .. }
             | Request::PlaceKeys(_)
             | Request::KeysGone(_)
             | Request::Expire(_),

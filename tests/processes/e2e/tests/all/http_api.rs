@@ -50,6 +50,24 @@ const REQUESTS: &[(u16, &str, &str, &str)] = &[
     (200, "GET", "/kvs/list?prefix=&after=a&before=z&limit=1&descending=true&keys_only=true", ""),
     (400, "GET", "/kvs/list?limit=-1", ""),
     (400, "GET", "/kvs/list?cursor=61", ""),
+    (200, "GET", "/kvs/list?limit=1&page=first", ""),
+    (400, "GET", "/kvs/list?page=2", ""),
+    (201, "POST", "/kvs/leases", r#"{"ttl_ms": 600000}"#),
+    (400, "POST", "/kvs/leases", r#"{"ttl_ms": 10}"#),
+    (200, "PUT", "/kvs/leases/1", ""),
+    (200, "PUT", "/kvs/locks/leader", r#"{"lease": 1, "value": "ann"}"#),
+    (409, "PUT", "/kvs/locks/leader", r#"{"ttl_ms": 5000}"#),
+    (400, "PUT", "/kvs/locks/leader", r#"{"lease": 1, "ttl_ms": 5000}"#),
+    (400, "PUT", "/kvs/locks/leader?wait_ms=5", r#"{"lease": 1}"#),
+    (200, "GET", "/kvs/locks/leader", ""),
+    (200, "GET", "/kvs/leases/1", ""),
+    (200, "DELETE", "/kvs/locks/leader?token=1", ""),
+    (400, "DELETE", "/kvs/locks/leader", ""),
+    (404, "GET", "/kvs/locks/leader", ""),
+    (200, "DELETE", "/kvs/leases/1", ""),
+    (404, "PUT", "/kvs/leases/1", ""),
+    (400, "PUT", "/kvs/leases/undefined", ""),
+    (410, "PUT", "/kvs/locks/leader", r#"{"lease": 1}"#),
     (200, "GET", "/kvs/count?prefix=a", ""),
     (400, "GET", "/kvs/count?prefx=a", ""),
     (200, "DELETE", "/kvs/keys?prefix=a&dry_run=true", ""),
@@ -93,6 +111,8 @@ const REQUESTS: &[(u16, &str, &str, &str)] = &[
     (400, "GET", "/kvs/watch", ""),
     (400, "GET", "/kvs/watch?key=a&prefix=b", ""),
     (400, "GET", "/kvs/watch?key=", ""),
+    (400, "GET", "/kvs/watch?key=a&lock=a", ""),
+    (400, "GET", "/kvs/watch?key=a&cursor=undefined", ""),
     (200, "PUT", "/kvs/view-change", r#"{"view": "NODES", "repl-factor": 3}"#),
     (400, "PUT", "/kvs/view-change", r#"{"view": ""}"#),
     (400, "PUT", "/kvs/view-change", r#"{"view": ["127.0.0.1:1"]}"#),
@@ -139,6 +159,11 @@ async fn every_answer_is_as_described() -> Result<()> {
     check(412, "PUT", key, &tag, &put(&[("if-match", &tag)]).await?)?;
     check(200, "GET", key, &tag, &ask(node, "GET", key, &[("if-none-match", &tag)], "").await?)?;
     check(403, "GET", key, "of another host", &ask(node, "GET", key, &[("host", "evil.example")], "").await?)?;
+
+    let once = [("idempotency-key", "first")];
+    check(200, "PUT", key, "once", &put(&once).await?)?;
+    check(200, "PUT", key, "repeated", &put(&once).await?)?;
+    check(422, "DELETE", key, "reused", &ask(node, "DELETE", key, &once, "").await?)?;
 
     // An old fencing token.
     let leaders = playground.leaders()?;

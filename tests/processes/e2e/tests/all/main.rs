@@ -21,6 +21,7 @@ mod foreign_servers;
 mod full_disk;
 mod hindered_repairs;
 mod http_api;
+mod http_programs;
 mod imports;
 mod input;
 mod lists;

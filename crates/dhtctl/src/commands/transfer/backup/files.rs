@@ -35,7 +35,7 @@ use types::{FencingToken, PartitionId, Seq};
 const COPY_SLICE: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(globals: &GlobalFlags, directory: PathBuf, cluster: ClusterFlags) -> Result<Exit, Failure> {
-    let client = globals.connect(&cluster).await?.loose();
+    let client = globals.connect(&cluster).await?.loose().for_backup();
     let coordination = globals.coordination(&cluster)?;
     let view = client.view();
     let watch = client.watch(WatchTarget::Prefix("".into()), WatchFrom::CurrentWithLifetimes).map_err(to_failure)?;
