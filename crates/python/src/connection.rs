@@ -16,8 +16,8 @@ use crate::unforked::Unforked;
 use crate::watch::Watch;
 use bytes::Bytes;
 use client::{
-    Client, Connector, Coordination, DeleteOutcome, Error, Leaders, LockRequest, Options, PutOutcome, Sender, Token,
-    Ttl, WatchTarget,
+    Client, Connector, Coordination, DeleteOutcome, Error, Leaders, LockRequest, LockStatus, Options, PutOutcome,
+    Sender, Token, Ttl, WatchTarget,
 };
 use pyo3::prelude::*;
 use std::sync::{Arc, Mutex};
@@ -310,6 +310,23 @@ impl Connection {
         self.start(async move |cluster| {
             let status = cluster.coordination().await?.lock_status(&name).await.map_err(exception)?;
             Ok(status.map(|status| Vec::from(status.value)))
+        })
+    }
+
+    /// The token and the value of the holder, once its token is not `known`. A free lock has the token 0.
+    fn next_leader(&self, name: String, known: Option<u64>) -> PyResult<Call> {
+        let shown = |status: Option<LockStatus>| status.map_or((0, None), |it| (it.token.0, Some(Vec::from(it.value))));
+        self.start(async move |cluster| {
+            let coordination = cluster.coordination().await?;
+            // Unlike an observer, this fails if no viewleader answers.
+            let Some(known) = known else { return coordination.lock_status(&name).await.map(shown).map_err(exception) };
+            let mut observer = coordination.observe(&name).await.map_err(exception)?;
+            loop {
+                let (token, value) = shown(observer.next().await.map_err(exception)?);
+                if token != known {
+                    return Ok((token, value));
+                }
+            }
         })
     }
 }

@@ -49,6 +49,26 @@ def test_an_election_publishes_its_leader(db, key):
     assert db.leader(key.decode()) is None
 
 
+def test_an_observer_sees_each_leader(db, key):
+    name = key.decode()
+    leaders = db.observe(name, timeout=1)
+    assert next(leaders) is None
+    for value in b"host-a", b"host-a", b"host-b":
+        with db.election(name, value):
+            assert next(leaders) == value
+    assert list(leaders) == [None]
+
+
+def test_a_lock_takes_its_keys_along(cluster, db, key):
+    with db.lock(key.decode()) as lock:
+        db.put(key, "v", lease=lock)
+        db.transact(lambda tx: tx.put(key + b"2", "v", lease=lock))
+        assert db.get_many([key, key + b"2"]) == [b"v", b"v"]
+    assert db.get_many([key, key + b"2"]) == [None, None]
+    with pytest.raises(ringleader.LostError):
+        db.put(key, "late", lease=lock)
+
+
 def test_a_holder_learns_that_an_operator_has_released_its_lock(cluster, db, key):
     with pytest.raises(ringleader.LostError), db.lock(key.decode(), ttl=600) as lock:
         holder = re.search(rf"\S+:{os.getpid()}:\w+", cluster.dhtctl("locks").stdout)[0]

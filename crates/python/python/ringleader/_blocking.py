@@ -75,7 +75,7 @@ class Lease(BaseLease, Held):
 
 
 class Lock(FencingLock, Held):
-    """A lock, or the leadership of an election. The writes in its block carry its fence."""
+    """A lock, or the leadership of an election. The writes in its block carry its fence. As `lease`, it takes keys along."""
 
     def __enter__(self) -> "Self":
         super().__enter__()
@@ -266,7 +266,7 @@ class Client(BaseClient):
         value: Data,
         *,
         ttl: Seconds | None = None,
-        lease: Lease | None = None,
+        lease: Lease | Lock | None = None,
         if_exists: bool | None = None,
         if_value: Data | Omitted = OMITTED,
         if_version: int | Omitted = OMITTED,
@@ -283,7 +283,7 @@ class Client(BaseClient):
         value: Data,
         *,
         ttl: Seconds | None = None,
-        lease: Lease | None = None,
+        lease: Lease | Lock | None = None,
         fence: Fencing = None,
     ) -> bool:
         """Puts the value if the key has the expected one, or with None if it is absent. Returns whether it did."""
@@ -411,3 +411,16 @@ class Client(BaseClient):
     def leader(self, name: str) -> bytes | None:
         """The value of an election's leader, if it has one."""
         return finish(self._connection().leader(name))
+
+    def observe(self, name: str, *, timeout: Seconds | None = None) -> Iterator[bytes | None]:
+        """What `leader` returns: now, and after each change of the leader. It ends if there is none for `timeout`."""
+        token, value = finish(self._connection().next_leader(name, None))
+        while True:
+            yield value
+            change = self._connection().next_leader(name, token)
+            try:
+                if not wait(change, Deadline(timeout).seconds_left()):
+                    return
+                token, value = change.result()
+            finally:
+                change.cancel()

@@ -34,6 +34,7 @@ class Renewed:
         )
         self._held: tuple[_native.Lease, _native.Connection] | None = None
         self._is_entered = False
+        self._has_keys = False
 
     def _request(self, connection: _native.Connection) -> _native.Call[_native.Lease]:
         return connection.lease(self._ttl_ms)
@@ -58,7 +59,7 @@ class Renewed:
         if not was_held and not has_failed:
             raise LostError(f"{self._what} was lost before the end of its block")
         # A lock that could not be released ends with its TTL. But the next statement may rely on a lease's keys being gone.
-        if unanswered and not has_failed and isinstance(self, BaseLease):
+        if unanswered and not has_failed and (self._has_keys or isinstance(self, BaseLease)):
             raise UnknownOutcomeError(
                 f"the keys of {self._what} may remain for a while: {unanswered}"
             ) from unanswered
@@ -109,16 +110,17 @@ class BaseLock(Renewed):
         return Fence(self.name, self.token)
 
 
-def as_lifetime(ttl: Seconds | None, lease: BaseLease | None) -> Lifetime:
+def as_lifetime(ttl: Seconds | None, lease: Renewed | None) -> Lifetime:
     if lease is None:
         return None if ttl is None else as_milliseconds(ttl, "ttl"), None
-    if not isinstance(lease, BaseLease):
-        raise TypeError(f"lease must be a Lease, not {type(lease).__name__}")
+    if not isinstance(lease, Renewed):
+        raise TypeError(f"lease must be a Lease or a Lock, not {type(lease).__name__}")
     if ttl is not None:
         raise InvalidError("give ttl or lease, not both")
     if not lease.is_held:
-        raise LostError("not done: the lease is not held")
-    return None, lease.id
+        raise LostError(f"not done: {lease._what} is not held")
+    lease._has_keys = True
+    return None, lease._lease().id()
 
 
 def as_prefix_to_delete(prefix: Data) -> bytes:

@@ -21,7 +21,7 @@ class BaseTransaction:
         self._native: _native.Run | None = None
         self._has_written = False
 
-    def put(self, key: Data, value: Data, *, ttl: Seconds | None = None, lease: BaseLease | None = None) -> None:
+    def put(self, key: Data, value: Data, *, ttl: Seconds | None = None, lease: BaseLease | BaseLock | None = None) -> None:
         self._writing_run().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease))
 
     def delete(self, key: Data) -> None:

@@ -263,7 +263,7 @@ class Client(BaseClient):
         value: Data,
         *,
         ttl: Seconds | None = None,
-        lease: Lease | None = None,
+        lease: Lease | Lock | None = None,
         if_exists: bool | None = None,
         if_value: Data | Omitted = OMITTED,
         if_version: int | Omitted = OMITTED,
@@ -279,7 +279,7 @@ class Client(BaseClient):
         value: Data,
         *,
         ttl: Seconds | None = None,
-        lease: Lease | None = None,
+        lease: Lease | Lock | None = None,
         fence: Fencing = None,
     ) -> bool:
         condition = as_expectation(expected)
@@ -379,3 +379,15 @@ class Client(BaseClient):
 
     async def leader(self, name: str) -> bytes | None:
         return await finish(self._connection().leader(name))
+
+    async def observe(self, name: str, *, timeout: Seconds | None = None) -> AsyncIterator[bytes | None]:
+        token, value = await finish(self._connection().next_leader(name, None))
+        while True:
+            yield value
+            change = self._connection().next_leader(name, token)
+            try:
+                if not await wait(change, Deadline(timeout).seconds_left()):
+                    return
+                token, value = change.result()
+            finally:
+                change.cancel()
