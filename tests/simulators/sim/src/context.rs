@@ -57,6 +57,8 @@ pub struct Counts {
     pub range_transactions: u64,
     /// Those of them whose list was a draft.
     pub drafts: u64,
+    /// Requests that were repeated with their idempotency key, and got the stored outcome.
+    pub repeated: u64,
     /// Changes sent to watches.
     pub fed: u64,
     /// How often a watch had to start over because the log was trimmed.
@@ -101,6 +103,7 @@ impl Counts {
             lost_snapshots: self.lost_snapshots + other.lost_snapshots,
             range_transactions: self.range_transactions + other.range_transactions,
             drafts: self.drafts + other.drafts,
+            repeated: self.repeated + other.repeated,
             fed: self.fed + other.fed,
             compacted: self.compacted + other.compacted,
             expired: self.expired + other.expired,

@@ -40,6 +40,7 @@ mod plan;
 mod readers;
 mod receipts;
 mod remains;
+mod repeater;
 mod settled;
 mod trace;
 mod transaction_client;

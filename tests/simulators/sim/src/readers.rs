@@ -1,4 +1,4 @@
-//! Clients that scan, watch, list (`lister.rs`), or write keys that expire.
+//! Clients that scan, watch, list (`lister.rs`), repeat their requests (`repeater.rs`), or write keys that expire.
 //!
 //! The invariants in `invariants/scans_and_watches.rs` compare what these clients see with what was committed. A
 //! watcher behaves like the client library: it continues after the last change it has seen, accepts only what follows
@@ -11,6 +11,7 @@ use crate::events::{Request, RequestBody, Subscription, WorldEvent};
 use crate::invariants::Acknowledged;
 use crate::lister::Lister;
 use crate::network::Endpoint;
+use crate::repeater::Repeater;
 use bytes::Bytes;
 use replcore::{Answer, ChangesError, CommittedChanges};
 use std::sync::Arc;
@@ -43,6 +44,7 @@ enum ReaderKind {
     Watcher(Vec<WatchedPartition>),
     Expirer,
     Lister(Lister),
+    Repeater(Repeater),
 }
 
 #[derive(Debug)]
@@ -72,6 +74,7 @@ impl Reader {
         let kinds = kinds.chain((0..watchers).map(|_| ReaderKind::Watcher(watched.clone())));
         let kinds = kinds.chain((0..expirers).map(|_| ReaderKind::Expirer));
         let kinds = kinds.chain((0..ctx.plan.listers).map(|_| ReaderKind::Lister(Lister::default())));
+        let kinds = kinds.chain((ctx.plan.listers > 0).then(|| ReaderKind::Repeater(Repeater::default())));
         let kinds: Vec<ReaderKind> = kinds.collect();
         let reader =
             |(number, kind)| Reader { number, view: None, counter: 0, stopped: false, kind, history: Vec::new() };
@@ -113,7 +116,12 @@ impl Reader {
                 self.scan(ctx);
                 ctx.between(MS, TIMEOUT)
             }
-            ReaderKind::Expirer | ReaderKind::Lister(_) if self.stopped => return,
+            ReaderKind::Expirer | ReaderKind::Lister(_) | ReaderKind::Repeater(_) if self.stopped => return,
+            ReaderKind::Repeater(repeater) => {
+                let (partition, body) = repeater.request(ctx, self.next_id(ctx));
+                self.ask(ctx, partition, body);
+                ctx.between(MS, TIMEOUT / 3)
+            }
             ReaderKind::Lister(_) => {
                 self.list(ctx);
                 ctx.between(1, ctx.plan.think_max + 5 * MS)
@@ -253,6 +261,12 @@ impl Reader {
             }
             return;
         }
+        if number == self.counter
+            && let ReaderKind::Repeater(repeater) = &mut self.kind
+        {
+            self.counter += 1;
+            return repeater.receive(ctx, answer);
+        }
         let Answer::Page(page) = answer else { return };
         match &mut self.kind {
             ReaderKind::Scanner(scanning) if number == self.counter => {
@@ -276,7 +290,7 @@ impl Reader {
                 }
                 self.subscribe(ctx, place);
             }
-            ReaderKind::Scanner(_) | ReaderKind::Expirer | ReaderKind::Lister(_) => {}
+            ReaderKind::Scanner(_) | ReaderKind::Expirer | ReaderKind::Lister(_) | ReaderKind::Repeater(_) => {}
         }
     }
 

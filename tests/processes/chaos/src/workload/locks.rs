@@ -22,9 +22,9 @@ use std::time::Duration;
 use types::limits::LEASE_TTL_MIN;
 use types::{Condition, Fence};
 
-const LOCKS: usize = 3;
+pub(super) const LOCKS: usize = 3;
 /// Keys per lock. Versions order the writes of one key, so each key is checked separately.
-const KEYS: usize = 2;
+pub(super) const KEYS: usize = 2;
 /// How long to queue for a lock.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of writes while holding a lock.
@@ -34,7 +34,7 @@ const SLEEPERS_PERCENT: u64 = 50;
 /// Longer than the lease's TTL.
 const SLEEP: (Duration, Duration) = (Duration::from_millis(1_100), Duration::from_millis(2_500));
 
-struct LocksWorkload {
+pub(super) struct LocksWorkload {
     prefix: String,
     history: Mutex<Vec<LockRecord>>,
     was_read_back: AtomicBool,
@@ -49,11 +49,7 @@ struct LockRecord {
 }
 
 pub(super) fn make(prefix: &str) -> Arc<dyn Workload> {
-    Arc::new(LocksWorkload {
-        prefix: prefix.to_owned(),
-        history: Mutex::default(),
-        was_read_back: AtomicBool::new(false),
-    })
+    Arc::new(LocksWorkload::new(prefix))
 }
 
 impl Workload for LocksWorkload {
@@ -104,7 +100,11 @@ impl Workload for LocksWorkload {
 }
 
 impl LocksWorkload {
-    fn lock(&self, which: usize) -> String {
+    pub(super) fn new(prefix: &str) -> LocksWorkload {
+        LocksWorkload { prefix: prefix.to_owned(), history: Mutex::default(), was_read_back: AtomicBool::new(false) }
+    }
+
+    pub(super) fn lock(&self, which: usize) -> String {
         format!("{}lock-{which}", self.prefix)
     }
 
@@ -201,7 +201,7 @@ impl LocksWorkload {
         !matches!(written.outcome, RequestOutcome::Done(None))
     }
 
-    fn record<T>(
+    pub(super) fn record<T>(
         &self,
         worker: &WorkloadClient,
         lock: &str,
@@ -238,7 +238,7 @@ impl LocksWorkload {
 }
 
 /// The name of one of the keys that a lock protects.
-fn guarded(lock: &str, key: usize) -> String {
+pub(super) fn guarded(lock: &str, key: usize) -> String {
     format!("{lock}-key-{key}")
 }
 

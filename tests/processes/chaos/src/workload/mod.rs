@@ -13,6 +13,7 @@ mod bank;
 mod contract;
 mod counters;
 mod etcd;
+mod http;
 mod lists;
 mod locks;
 mod redis_commands;
@@ -51,4 +52,5 @@ pub(crate) const WORKLOADS: &[(&str, &str, MakeWorkload)] = &[
     ("etcd", "use etcd's API through two fronts that die: keys, watches and leases are right", etcd::make),
     ("backup", "keep a continuous backup with archivers that die: each point is one instant", backups::make),
     ("lists", "list moving jobs, watch from there, and share a semaphore: each list is one instant", lists::make),
+    ("http", "take locks and repeat increments over HTTP, at any node: each takes effect once", http::make),
 ];

@@ -52,7 +52,7 @@ fn a_hundred_seeds_keep_the_rules_of_ranges() {
     }
     assert!(all.lists > 1_000 && all.checked_lists > 400 && all.range_transactions > 300, "{all:?}");
     assert!(all.snapshot_lists > 200 && all.paused_lists > 100 && all.lost_snapshots > 10, "{all:?}");
-    assert!(all.glances > 500 && all.indexed_glances > 100 && all.drafts > 50, "{all:?}");
+    assert!(all.glances > 500 && all.indexed_glances > 100 && all.drafts > 50 && all.repeated > 100, "{all:?}");
 }
 
 /// Guards against a source of randomness other than the seed: a clock, an address, the order of a hash table.
