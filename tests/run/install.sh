@@ -68,10 +68,12 @@ install_for() {
             install_npm ;;
         bucket) from_conda_forge weed seaweedfs ;;
         book)
-            from_debian iproute2 curl etcd-client faketime man-db
+            from_debian iproute2 curl etcd-client faketime man-db jq
+            install_npm
             install_redis
+            from_conda_forge go go-nocgo
             from_conda_forge mdbook mdbook=0.5
-            from_pypi requests grpcio grpcio-tools opentelemetry-proto ;;
+            from_pypi requests grpcio grpcio-tools opentelemetry-proto openapi-python-client ./crates/python ;;
         upgrade) from_pypi grpcio grpcio-tools ;;
         ansible) from_debian ansible-core openssh-server iproute2 binutils systemd ;;
         deploy)
@@ -81,7 +83,7 @@ install_for() {
             from_conda_forge helm kubernetes-helm
             from_pypi pyyaml ;;
         measure)
-            from_debian etcd-server
+            from_debian etcd-server wrk
             install_redis ;;
     esac
 }

@@ -2,6 +2,7 @@
 
 import re
 
+import workers
 from machines import ALL, WITH_FRONT, Machines
 from reader import ROOT
 
@@ -76,9 +77,10 @@ def prepare_cargo(reader):
 
 
 def http(reader):
-    prepare_cargo(reader)
     reader.replacements = {f"10.0.0.{node + 1}:13800": f"127.0.0.1:{13800 + node}" for node in range(3)}
     reader.read_on()
+    workers.check_generated_client(reader)
+    workers.check_beside_python(reader)
 
 
 def rust(reader):
