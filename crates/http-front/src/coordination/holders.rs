@@ -28,12 +28,13 @@ pub(crate) async fn observe(
     let failure = |error| client_failure("GET", &error);
     let mut observer = gateway.coordination("GET", principal).await?.observe(name).await.map_err(failure)?;
     let no_leader = |_| refusal(StatusCode::SERVICE_UNAVAILABLE, "GET", "no viewleader leads; see dhtctl status");
-    let first = event_of(timeout(PATIENCE.retries, observer.next()).await.map_err(no_leader)?.map_err(failure)?);
+    let status = timeout(PATIENCE.retries, observer.next()).await.map_err(no_leader)?.map_err(failure)?;
+    let first = event_of(status.as_ref());
     connection.leave_place();
     let later = stream::unfold(Some((observer, place)), async |open| {
         let (mut observer, place) = open?;
         let text = match timeout(ALIVE_EVERY, observer.next()).await {
-            Ok(Ok(status)) => event_of(status),
+            Ok(Ok(status)) => event_of(status.as_ref()),
             Err(_quiet) => Bytes::from_static(b":\n\n"),
             Ok(Err(error)) => {
                 return Some((Burst::of(&json!({ "event": "ended", "error": error.to_string() })).end(None), None));
@@ -44,8 +45,8 @@ pub(crate) async fn observe(
     Ok(events(Body::from_stream(stream::iter([first]).chain(later).map(Ok::<Bytes, Infallible>))))
 }
 
-fn event_of(status: Option<LockStatus>) -> Bytes {
-    let mut event = status.as_ref().map_or_else(|| json!({}), holder);
+fn event_of(status: Option<&LockStatus>) -> Bytes {
+    let mut event = status.map_or_else(|| json!({}), holder);
     event["event"] = if status.is_some() { "held" } else { "free" }.into();
     Burst::of(&event).end(None)
 }

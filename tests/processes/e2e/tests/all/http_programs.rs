@@ -233,7 +233,7 @@ async fn idempotency_keys_belong_to_their_user_and_survive_a_restore() -> Result
     Ok(())
 }
 
-fn unavailable(error: anyhow::Error) -> client::Error {
+fn unavailable(error: impl std::fmt::Display) -> client::Error {
     client::Error::NotDone { code: types::ErrorCode::Unavailable, message: format!("{error:#}") }
 }
 
