@@ -11,6 +11,7 @@ cd "$(dirname "$0")/../.."
 source tests/run/install.sh
 
 LAST_RELEASE=a02ca541
+FIVE_MINUTES=(--seeds 0..1000000 --minutes 5)
 # The tests that RINGLEADER_LONG_TESTS changes, apart from those of the suites budget and etcd. The gate has run the others.
 LONGER='package(e2e) & test(/^(bank_transfers|engines|locks_and_leases|node_changes|watches_and_scans)::/)'
 
@@ -37,16 +38,16 @@ for suite in "${suites[@]}"; do
             run .ci/run ;;
         slow) # the slow tests of the gate
             run tests/run/nextest.sh --run-ignored only ;;
-        sim) # 20,000 seeds of the simulator, and a crash at every kind of output
-            tester sim --seeds 0..20000
+        sim) # five minutes of the simulator, and a crash at every kind of output
+            tester sim "${FIVE_MINUTES[@]}"
             tester sim matrix ;;
-        availability) # 1,000 seeds of the simulator's runs with many nodes, with judges of waiting times and of the status
-            tester sim --scenario availability --seeds 0..1000 ;;
+        availability) # five minutes of the simulator's runs with many nodes, with judges of waiting times and of the status
+            tester sim --scenario availability "${FIVE_MINUTES[@]}" ;;
         service-sim) # the backup, restore and the etcd fronts on simulated time, with 800 and 500 seeds
             tester service-sim backup --seeds 0..800
             tester service-sim fronts --seeds 0..500 ;;
-        clients) # the client library on a simulated network, with 300 seeds, and with 10,000 locks
-            tester client-sim --seeds 0..300
+        clients) # the client library on a simulated network, for five minutes, and with 10,000 locks
+            tester client-sim "${FIVE_MINUTES[@]}"
             tester client-sim --story throng --seeds 0..4 ;;
         model) # all states of the small and the large worlds
             tester model --large ;;
