@@ -84,6 +84,7 @@ install_for() {
             from_pypi pyyaml ;;
         measure)
             from_debian etcd-server wrk
-            install_redis ;;
+            install_redis
+            from_pypi aetcd ;;
     esac
 }

@@ -90,11 +90,15 @@ def main():
                 lambda: blocking_rate(lambda key: kv.Range(rpc.RangeRequest(key=key))),
             ),
         }
-        print("| Per second | `ringleader` | etcd | Ratio |\n| --- | --- | --- | --- |")
+        print("| Per second | Ringleader | etcd | ratio |\n| --- | --- | --- | --- |")
         for name, measures in loads.items():
             rounds = [[measure() for measure in measures] for _ in range(ROUNDS)]
             ours, theirs = map(statistics.median, zip(*rounds, strict=True))
-            print(f"| {name} | {ours:,.0f} | {theirs:,.0f} | {ours / theirs:.1f} |", flush=True)
+            ratios = sorted(own / of_etcd for own, of_etcd in rounds)
+            ratio = f"**{statistics.median(ratios):.2f}** ({ratios[0]:.2f}–{ratios[-1]:.2f})"
+            print(f"| {name} | {ours:,.0f} | {theirs:,.0f} | {ratio} |", flush=True)
+    version = subprocess.check_output(["etcd", "--version"], text=True).split()[2]
+    print(f"\n- etcd: version {version}, three members")
 
 
 if __name__ == "__main__":

@@ -125,7 +125,7 @@ struct Arguments {
     seconds: u64,
     #[arg(long, value_enum, default_value = "table")]
     output: Format,
-    /// Print the table as Markdown, for docs/reference/benchmarks.md.
+    /// Print a brief table as Markdown, for docs/reference/benchmarks.md.
     #[arg(long, conflicts_with = "output")]
     markdown: bool,
 }
@@ -156,7 +156,7 @@ fn main() -> Result<()> {
     }
     let report = Report::new(&stores, &rounds);
     match arguments.output {
-        _ if arguments.markdown => println!("{}", report.markdown()),
+        _ if arguments.markdown => println!("{}", report.brief().markdown()),
         Format::Table if stores.len() == 1 => println!("{}", report.markdown()),
         Format::Table => println!("{}", report.text()),
         Format::Json => println!("{:#}", report.json()),

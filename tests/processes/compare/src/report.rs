@@ -4,6 +4,7 @@ use crate::measurement::{Figure, Sample};
 use crate::statistics::Comparison;
 use crate::stores::Store;
 use serde_json::{Value, json};
+use std::collections::HashMap;
 
 pub(crate) struct Report {
     /// What was measured: name and description. The working tree is first.
@@ -72,6 +73,22 @@ impl Report {
             }
         }
         format!("{text}\n{}", self.conclusion())
+    }
+
+    /// Leaves out what a load's rate tells already: its CPU time, and a p99 that follows the rate.
+    pub(crate) fn brief(mut self) -> Report {
+        let rates: HashMap<String, Vec<Comparison>> = (self.figures.iter())
+            .filter(|figure| figure.figure == Figure::PerSecond)
+            .map(|rate| (rate.load.clone(), rate.comparisons.clone()))
+            .collect();
+        // Each client waits for its answer, so twice the rate means about half the latency.
+        let follows = |(p99, rate): (&Comparison, &Comparison)| (0.5..=2.0).contains(&(p99.ratio * rate.ratio));
+        self.figures.retain(|figure| match (figure.figure, rates.get(&figure.load)) {
+            (Figure::CpuUs, Some(_)) => false,
+            (Figure::P99Ms, Some(rates)) => !figure.comparisons.iter().zip(rates).all(follows),
+            _ => true,
+        });
+        self
     }
 
     /// One table for all stores. It leaves out the p50, which says little more than the rate.
@@ -236,6 +253,21 @@ put, 64 clients
 - etcd: version 3"
         );
         assert_eq!([999.6, 100.0, 123_456.0].map(grouped), ["1,000", "100", "123,456"]);
+    }
+
+    #[test]
+    fn a_brief_table_has_a_p99_only_if_the_rate_does_not_tell_it() {
+        let figures = |p99| {
+            let round = |values: [f64; 3]| {
+                let figures = [Figure::PerSecond, Figure::P99Ms, Figure::CpuUs].into_iter().zip(values);
+                vec![figures.map(|(figure, value)| Sample { load: "put".to_owned(), figure, value }).collect()]
+            };
+            let stores = vec![("new", String::new()), ("etcd", String::new())];
+            let report = Report::of(stores, &[round([2_000.0, p99, 1.0]), round([1_000.0, 10.0, 9.0])]).brief();
+            report.figures.iter().map(|figure| figure.figure).collect::<Vec<_>>()
+        };
+        assert_eq!(figures(5.0), [Figure::PerSecond]);
+        assert_eq!(figures(11.0), [Figure::PerSecond, Figure::P99Ms]);
     }
 
     /// Guards against changes that break scripts.
