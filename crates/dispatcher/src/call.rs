@@ -340,7 +340,7 @@ mod tests {
         assert_eq!(call(Operation::Get("k".into()), &[Answer::Error(Unknown)]).await.0, Err(Unavailable));
     }
 
-    /// Guards P92 against a run that fights for locks, and against one whose lost answer is not fetched.
+    /// Guards P92 against a run that contends for locks, and against one whose lost answer is not fetched.
     #[tokio::test(start_paused = true)]
     async fn an_optional_call_is_repeated_only_after_a_lost_answer() {
         let optional = Patience { is_optional: true, ..PATIENCE };

@@ -345,7 +345,7 @@ pub struct TransactionPart {
     pub rank: Option<Rank>,
 }
 
-/// P99 (claims): the place of a transaction's function among those that fight over the same keys. All its runs have the same place.
+/// P99 (claims): the place of a transaction's function among those that contend for the same keys. All its runs have the same place.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Rank {
     /// When the first run began. Older functions go first.

@@ -40,7 +40,7 @@ pub struct TopPartitions {
     pub busiest: Vec<TopPartition>,
     /// The version of each node that has answered, such as `0.7.0`.
     pub versions: BTreeMap<NodeId, String>,
-    /// The living nodes whose partitions are missing, because they did not answer or are older than 0.7.
+    /// The living nodes whose partitions are missing, because they did not answer.
     pub unanswered: Vec<NodeId>,
 }
 

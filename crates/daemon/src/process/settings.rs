@@ -49,7 +49,7 @@ pub struct CommonFlags {
     /// How many connections this server passes on for clients that can't reach another server. 0 turns that off.
     #[arg(long, value_name = "N", default_value_t = CLIENT_TUNNELS_DEFAULT)]
     pub client_tunnels: u16,
-    /// Keep the cluster's protocol level from rising above this one, such as 0.7, so that an upgrade can still be undone.
+    /// Keep the cluster's protocol level from rising above this one, as `status` names it, so that an upgrade can still be undone.
     #[arg(long, value_name = "LEVEL")]
     pub hold_protocol_level: Option<ProtocolLevel>,
     /// Exit when standard input closes. A parent process that holds a pipe to it can thus not leave this process

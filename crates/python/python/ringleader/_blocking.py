@@ -392,7 +392,7 @@ class Client(BaseClient):
     ) -> Watch:
         """The changes from now on, or `after` a cursor. With `initial`, the current values come first, unless there is a cursor.
 
-        It waits for a partition that is away, or raises UnavailableError after `fail_after`.
+        It waits for an unavailable partition, or raises UnavailableError after `fail_after`.
         """
         return Watch(self, key, prefix, after, initial=initial, fail_after=fail_after)
 

@@ -115,7 +115,7 @@ pub(crate) fn show_metrics() {
     describe_gauge!("viewleader_members", "Viewleaders in the group");
     describe_gauge!("viewleader_reachable_members", "Viewleaders that this one reaches, including itself");
     show_gauge("viewleader_epoch", "The epoch of the newest view");
-    show_gauge("viewleader_protocol_level", "The cluster's protocol level: 0 for 0.7, 1 for 0.8");
+    show_gauge("viewleader_protocol_level", "The cluster's protocol level, counted from 0: 1 for 0.8");
     show_gauge("viewleader_sessions", "Storage nodes that are connected to this viewleader");
     describe_gauge!("viewleader_nodes", "Storage nodes of the cluster, by state");
     describe_gauge!("viewleader_partitions", "Partitions, each in the worst state that applies to it");

@@ -1,4 +1,4 @@
-//! P85 (current watches): finds out whether a partition is away.
+//! P85 (current watches): finds out whether a partition is unavailable.
 //!
 //! A watch that hears nothing can't tell that from a watch whose keys don't change. Its subscriptions may fail, or they may be
 //! at a primary that was replaced and doesn't know it. The first is noticed anyway. The second takes a confirmed read at each
@@ -17,7 +17,7 @@ use types::{PartitionId, View};
 const ABSENT_AFTER: Duration = Duration::from_secs(1);
 const CONFIRM_EVERY: Duration = Duration::from_secs(1);
 
-/// Since when a partition is away, and which.
+/// Which partition is unavailable, and since when.
 pub(super) type Absence = (Instant, PartitionId);
 
 /// The longest absence of each kind.
@@ -81,7 +81,7 @@ pub(super) struct Failures(BTreeMap<PartitionId, Failure>);
 struct Failure {
     first: Instant,
     last: Instant,
-    /// The partition is away, however short this failure is.
+    /// The partition is unavailable, however short this failure is.
     is_behind: bool,
 }
 

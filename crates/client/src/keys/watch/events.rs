@@ -71,7 +71,7 @@ pub enum WatchStatus {
     /// reported when the partition is back.
     #[non_exhaustive]
     Away {
-        /// The partition that has been away for the longest time.
+        /// The partition that has been unavailable for the longest time.
         partition: PartitionId,
     },
     /// It has resumed and not caught up yet, or changes that are a few seconds old have not been taken.

@@ -66,7 +66,7 @@ impl Watch {
         }
     }
 
-    /// Waits for the next event. While a partition is away, it goes on waiting. Safe to cancel.
+    /// Waits for the next event. While a partition is unavailable, it goes on waiting. Safe to cancel.
     ///
     /// # Errors
     /// [`Error::Compacted`]; while it loads, the errors of [`Client::get`]; at its beginning, [`ErrorCode::Overloaded`] if a node has
@@ -177,7 +177,7 @@ impl Watch {
         self.pending.is_loading()
     }
 
-    /// Lets the watch end with [`ErrorCode::Unavailable`] if a partition is away for this long.
+    /// Lets the watch end with [`ErrorCode::Unavailable`] if a partition is unavailable for this long.
     #[must_use]
     pub fn fail_if_away_for(mut self, limit: Duration) -> Watch {
         self.absence_max = Some(limit);

@@ -14,7 +14,7 @@ const NODES_NAMED = 3, LABEL_MAX = 120;
 /** @param {number[]} nodes @returns {string} */
 function without(nodes) {
   const named = nodes.slice(0, NODES_NAMED).map(nodeName), more = nodes.length - named.length;
-  return `without ${list(more ? [...named, `${number(more)} more`] : named)}: no answer, or older than 0.7`;
+  return `without ${list(more ? [...named, `${number(more)} more`] : named)}: no answer`;
 }
 
 /** @param {string} id @param {Partition[]} partitions @param {(partition: Partition) => Record<string, string>} figures */

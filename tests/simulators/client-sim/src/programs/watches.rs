@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use types::{Condition, Seq};
 
-/// How long a watch may take to notice that a partition is away.
+/// How long a watch may take to notice that a partition is unavailable.
 const NOTICED_WITHIN: Duration = ms(6000);
 
 struct Cache {

@@ -67,7 +67,7 @@ fn without(nodes: &[NodeId]) -> String {
     let named = Vec::from_iter(nodes.iter().take(NODES_NAMED).map(NodeId::to_string)).join(", ");
     let more =
         if nodes.len() > NODES_NAMED { format!(" and {} more", nodes.len() - NODES_NAMED) } else { String::new() };
-    format!("without {named}{more}: no answer, or older than 0.7")
+    format!("without {named}{more}: no answer")
 }
 
 pub(super) fn as_json(top: &TopPartitions) -> Value {
