@@ -22,6 +22,8 @@ use tokio::sync::Semaphore;
 use types::access::Action;
 use types::{ErrorCode, Seq};
 
+/// The header that marks the answer to an earlier request with the same idempotency key.
+const REPLAYED: &str = "idempotent-replayed";
 /// A takeover is much shorter than either.
 pub(super) const PATIENCE: Patience =
     Patience { retries: Duration::from_secs(5), answer: Duration::from_secs(10), is_optional: false };
@@ -95,7 +97,7 @@ impl Gateway {
         }
         let mut answer = answer(status, body);
         if response.is_repeated {
-            answer.headers_mut().insert(super::idempotency::REPEATED, HeaderValue::from_static("true"));
+            answer.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
         }
         answer
     }

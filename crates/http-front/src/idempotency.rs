@@ -12,8 +12,6 @@ use dispatcher::{Answered, Idempotency, Operation, ReusedKey};
 use types::idempotency::KEY_BYTES_MAX;
 
 const HEADER: &str = "idempotency-key";
-/// Marks the answer to an earlier request.
-pub(super) const REPEATED: &str = "idempotent-replayed";
 
 /// A request's idempotency key, if it has one.
 pub(super) struct IdempotencyKey(Option<Given>);

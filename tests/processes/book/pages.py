@@ -41,7 +41,7 @@ def tutorial(reader):
     reader.type(f"dhtctl setr jobs/5 '{task}' && ./worker.sh")
     assert reader.type("dhtctl getr results/jobs/5").strip() == f"{task}: done"
     for script in ("work.sh", "worker.sh"):
-        assert "ended with 3" in reader.type(f"DHT_LEADERS=127.0.0.1:1 DHT_LOCK_NAME=jobs/6 ./{script}; echo ended with $?")
+        reader.type(f"DHT_LEADERS=127.0.0.1:1 DHT_LOCK_NAME=jobs/6 ./{script}", code=3)
 
 
 def imports(reader):

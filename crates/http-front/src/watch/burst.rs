@@ -1,8 +1,18 @@
 //! Events that are ready together leave together.
 
+use axum::body::Body;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde_json::Value;
 use std::fmt::{Display, Write};
+
+pub(super) const EVENT_STREAM: &str = "text/event-stream";
+
+/// The answer whose body is a stream of bursts.
+pub(crate) fn events(body: Body) -> Response {
+    ([(header::CONTENT_TYPE, EVENT_STREAM), (header::CACHE_CONTROL, "no-store")], body).into_response()
+}
 
 /// The text of events that leave together.
 #[derive(Default)]

@@ -12,7 +12,7 @@ mod event_id;
 mod event_stream;
 mod feed;
 
-pub(super) use burst::Burst;
+pub(super) use burst::{Burst, events};
 pub(super) use event_stream::{ALIVE_EVERY, Watches};
 
 use super::answer::{bad_request, refusal};
@@ -24,6 +24,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, Query, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use burst::EVENT_STREAM;
 use bytes::Bytes;
 use client::{Error, WatchTarget};
 use daemon::connections::ConnectionHandle;
@@ -39,7 +40,6 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use types::access::Action;
 
-const EVENT_STREAM: &str = "text/event-stream";
 /// When a browser should ask again.
 const RETRY_MS: u32 = 1000;
 
@@ -82,10 +82,6 @@ pub(super) async fn watch(
         return events(format!(": {}\nretry: {RETRY_MS}\n", response.status()).into());
     }
     response
-}
-
-pub(super) fn events(body: Body) -> Response {
-    ([(header::CONTENT_TYPE, EVENT_STREAM), (header::CACHE_CONTROL, "no-store")], body).into_response()
 }
 
 async fn begin(

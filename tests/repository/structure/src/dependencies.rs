@@ -35,7 +35,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("dispatcher", &["types", "wire", "replcore", "client", "daemon"]),
-    ("http-front", &["types", "client", "daemon", "dispatcher"]),
+    ("http-front", &["types", "tls", "client", "daemon", "dispatcher"]),
     ("redis-front", &["types", "tls", "client", "daemon", "dispatcher"]),
     ("bolt", &[]),
     ("store", &["types", "wire", "client"]),
