@@ -337,7 +337,9 @@ async fn list_many_keys(cluster: &Cluster, prefix: &'static str) -> Result<()> {
     ensure!(matches!(refused, Err(Error::Invalid(_))), "{refused:?}");
     run_refused(&cluster.leaders, &format!("list {prefix}"), USAGE, &["at most 10000 keys", "limit", "scan"])?;
     let refused = cluster.get(&format!("/kvs/list?prefix={prefix}"), 400).await?;
-    ensure!(refused["error"].as_str().is_some_and(|error| error.contains("GET /kvs/keys")), "{refused}");
+    ensure!(refused["error"].as_str().is_some_and(|error| error.contains("add page=first")), "{refused}");
+    let first = cluster.get(&format!("/kvs/list?prefix={prefix}&page=first"), 200).await?;
+    ensure!(first["items"][0]["key"] == format!("{prefix}00000") && first["next"].is_string(), "the advice fails");
 
     ensure!(cluster.paged(prefix, 4_096).await?.iter().eq(model.keys()));
     let mut redis = cluster.redis()?;
