@@ -88,8 +88,9 @@ def of_cluster(cluster, code):
 def of_settings(source: Path) -> Iterator[str]:
     """A slow test keeps this page equal to what the servers take."""
     for section in (source / "docs/reference/configuration.md").read_text().split("\n## ")[1:]:
-        server = section.splitlines()[0].lower().replace(" ", "-")
-        yield from (f"setting {server} {name}" for name in re.findall(r"(?m)^\| `(?:--)?([\w-]+)", section))
+        title = section.splitlines()[0].lower().replace(" ", "-")
+        for server in ["viewleader", "storage-node"] if title == "both-servers" else [title]:
+            yield from (f"setting {server} {name}" for name in re.findall(r"(?m)^\| `(?:--)?([\w-]+)", section))
 
 
 def of_python(source):

@@ -25,6 +25,7 @@ const ONLY_FLAGS: &str = "It has no file of settings, and a variable only where 
 /// Flags stand further left than their descriptions.
 const FLAG_INDENT: &str = "      ";
 
+#[derive(PartialEq)]
 struct Setting {
     flag: String,
     default: String,
@@ -77,9 +78,12 @@ fn settings(server: &str) -> Result<Vec<Setting>> {
 #[test]
 fn configuration_page_shows_all_settings() -> Result<()> {
     let mut page = INTRODUCTION.to_owned();
-    for (server, title) in [("viewleader", "Viewleader"), ("storaged", "Storage node")] {
+    let (viewleader, node) = (settings("viewleader")?, settings("storaged")?);
+    let (shared, viewleader): (Vec<_>, Vec<_>) = viewleader.into_iter().partition(|setting| node.contains(setting));
+    let node = node.into_iter().filter(|setting| !shared.contains(setting)).collect();
+    for (title, settings) in [("Both servers", shared), ("Viewleader", viewleader), ("Storage node", node)] {
         writeln!(page, "\n## {title}\n\n| Setting | Default | Meaning |\n| --- | --- | --- |")?;
-        for Setting { flag, default, meaning, .. } in settings(server)? {
+        for Setting { flag, default, meaning, .. } in settings {
             writeln!(page, "| `{}` | {default} | {meaning} |", flag.trim_start_matches("--").replace('-', "_"))?;
         }
     }
