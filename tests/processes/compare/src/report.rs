@@ -99,13 +99,17 @@ impl Report {
             Some("old") => "new",
             _ => "Ringleader",
         };
-        let mut text = format!("| | {own} |");
+        let mut text = format!("| Per second, unless named | {own} |");
         for (name, _) in others {
             text.push_str(&format!(" {name} | ratio |"));
         }
         text.push_str(&format!("\n| --- | --- |{}\n", " --- | --- |".repeat(others.len())));
         for figure in self.figures.iter().filter(|figure| figure.figure != Figure::P50Ms) {
-            text.push_str(&format!("| {}: {} | {} |", figure.load, figure.figure.name(), grouped(figure.own)));
+            let row = match figure.figure {
+                Figure::PerSecond => figure.load.clone(),
+                other => format!("{}: {}", figure.load, other.name()),
+            };
+            text.push_str(&format!("| {row} | {} |", grouped(figure.own)));
             for Comparison { old, ratio, lowest, highest, .. } in &figure.comparisons {
                 text.push_str(&format!(" {} | **{ratio:.2}** ({lowest:.2}–{highest:.2}) |", grouped(*old)));
             }
@@ -236,7 +240,7 @@ put, 64 clients
     fn a_single_store_gets_its_medians() {
         let round = |value| vec![Sample { load: "import".to_owned(), figure: Figure::PerSecond, value }];
         let report = Report::of(vec![("new", String::new())], &[[300.0, 100.0, 200.0].map(round).into()]);
-        assert_eq!(report.markdown(), "| | Ringleader |\n| --- | --- |\n| import: per second | 200 |\n");
+        assert_eq!(report.markdown(), "| Per second, unless named | Ringleader |\n| --- | --- |\n| import | 200 |\n");
     }
 
     #[test]
@@ -244,9 +248,9 @@ put, 64 clients
         assert_eq!(
             report(5).markdown(),
             "\
-| | new | old | ratio | etcd | ratio |
+| Per second, unless named | new | old | ratio | etcd | ratio |
 | --- | --- | --- | --- | --- | --- |
-| put, 64 clients: per second | 22,000 | 20,000 | **1.10** (1.10–1.10) | 5,500 | **4.00** (4.00–4.00) |
+| put, 64 clients | 22,000 | 20,000 | **1.10** (1.10–1.10) | 5,500 | **4.00** (4.00–4.00) |
 | put, 64 clients: p99 (ms) | 9.35 | 8.50 | **1.10** (1.10–1.10) | 18.7 | **0.50** (0.50–0.50) |
 
 - old: abc An old commit
