@@ -2,7 +2,8 @@
 //!
 //! One page of one partition shows one instant already. Anything else takes two rounds. The first reads the keys. The second begins
 //! when the first has ended, and asks each partition whether the range has changed since it was first read. If none has, the keys
-//! are those of the instant between the rounds. Otherwise the client tries once more, and then reads in a snapshot.
+//! are those of the instant between the rounds. Otherwise the client reads in a snapshot. If the attempt was quick, it first tries
+//! once more.
 
 use crate::error::Error;
 use crate::keys::client::Client;
@@ -22,6 +23,8 @@ use wire::Backoff;
 pub(super) const LONG_VALUES_AT_ONCE: usize = 16;
 /// A list that has found its keys changed so often opens a snapshot.
 const ATTEMPTS_WITHOUT_SNAPSHOT: u64 = 2;
+/// An attempt that has taken this long is not repeated. The keys would hardly stay unchanged for another such time.
+const SLOW_ATTEMPT: Duration = Duration::from_millis(500);
 /// The pauses after the keys have changed. The client sleeps for a random part of each.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
@@ -150,15 +153,16 @@ impl RangeReader {
     ) -> Result<FirstKeys, Error> {
         let began = Instant::now();
         let mut backoff = BACKOFF;
-        let mut attempts = 0;
+        let (mut attempts, mut slowest) = (0, Duration::ZERO);
         loop {
             let attempt_began = Instant::now();
             if let Some(keys) = Box::pin(self.try_first_keys(query, wanted, bytes_max)).await? {
                 return Ok(keys);
             }
             attempts += 1;
-            if attempts >= ATTEMPTS_WITHOUT_SNAPSHOT && self.has_snapshots() {
-                return self.restarting(|| self.first_keys_in_snapshot(query, wanted, bytes_max)).await;
+            slowest = slowest.max(attempt_began.elapsed());
+            if (attempts >= ATTEMPTS_WITHOUT_SNAPSHOT || slowest >= SLOW_ATTEMPT) && self.has_snapshots() {
+                return self.restarting(|| self.first_keys_in_snapshot(query, wanted, bytes_max, slowest)).await;
             }
             // An attempt that the timeout cuts short would blame a node.
             let pause = backoff.next_pause();
@@ -177,8 +181,9 @@ impl RangeReader {
         query: &RangeQuery,
         wanted: usize,
         bytes_max: usize,
+        slowest: Duration,
     ) -> Result<FirstKeys, Error> {
-        let opened = self.open_snapshot(&query.range).await?;
+        let opened = self.open_snapshot_after(&query.range, slowest).await?;
         let keys = self.in_snapshot(&opened.location).try_first_keys(query, wanted, bytes_max).await;
         opened.registration.close().await;
         keys?.ok_or_else(lacks_own_key)

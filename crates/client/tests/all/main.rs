@@ -11,4 +11,5 @@ mod orders;
 mod outcomes;
 mod receipts;
 mod safe_defaults;
+mod slow_lists;
 mod watching;

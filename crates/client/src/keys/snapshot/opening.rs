@@ -30,6 +30,16 @@ pub(in crate::keys) struct Opened {
 impl RangeReader {
     /// Tries until the source's timeout.
     pub(in crate::keys) async fn open_snapshot(&self, range: &KeyRange) -> Result<Opened, Error> {
+        self.open_snapshot_after(range, Duration::ZERO).await
+    }
+
+    /// For a reader whose slowest attempt without a snapshot has taken `slowest`. That attempt has waited for the locks of transactions,
+    /// and a pause has to outlast such waits. An opening without a pause doesn't wait, so it can't tell how long they are.
+    pub(in crate::keys) async fn open_snapshot_after(
+        &self,
+        range: &KeyRange,
+        slowest: Duration,
+    ) -> Result<Opened, Error> {
         let (began, mut pause) = (Instant::now(), Duration::ZERO);
         loop {
             let pause_ticks = (pause.div_duration_f64(PRIMARY_TICK).ceil() as u32).min(PAUSE_TICKS_MAX);
@@ -40,7 +50,7 @@ impl RangeReader {
                 let message = "the keys could not be held still for a snapshot, because a node or its disk is too slow; see dhtctl status";
                 return Err(Error::NotDone { code: ErrorCode::Unavailable, message: message.to_owned() });
             }
-            let last = if pause.is_zero() { began.elapsed() } else { pause };
+            let last = if pause.is_zero() { began.elapsed().max(slowest) } else { pause };
             pause = (PAUSE_GROWTH * last).clamp(FIRST_PAUSE_MIN, PAUSE_TICKS_MAX * PRIMARY_TICK);
         }
     }
