@@ -12,6 +12,7 @@ use super::source::Positions;
 use crate::error::Error;
 use crate::keys::pager::{PageSize, Pager};
 use crate::keys::ranges::{Instants, RangeReader};
+use tokio::time::Instant;
 use types::{KeyRange, RangePart, RangeQuery};
 
 pub(in crate::keys) struct Paging {
@@ -41,12 +42,13 @@ impl Paging {
         if reader.instant != Instants::One {
             return Ok(paging);
         }
+        let began = Instant::now();
         paging.first = paging.pager.round().await?;
         // Asked only now: a new cluster has its level once it answers.
         if !reader.has_snapshots() || paging.confirm_first_pages(limit).await? {
             return Ok(paging);
         }
-        let Opened { location, registration } = reader.open_snapshot(&query.range).await?;
+        let Opened { location, registration } = reader.open_snapshot_after(&query.range, began.elapsed()).await?;
         Ok(unread(reader.in_snapshot(&location), Some(registration)))
     }
 
