@@ -94,6 +94,14 @@ impl RangeReader {
         let query = RangeQuery { snapshot, ..RangeQuery::new(range, RangePurpose::Check) };
         let mut pager =
             Pager::asking(self, &query, since.iter().map(|(partition, position)| (*partition, position.seq)));
-        Ok(pager.round().await?.iter().any(|check| check.has_changed))
+        let mut has_changed = false;
+        while let Some(checks) = pager.next().await? {
+            has_changed |= checks.iter().any(|check| check.has_changed);
+            // Other partitions may wait long for locks. A snapshot's check goes on, because it ends their pauses.
+            if has_changed && snapshot.is_none() {
+                break;
+            }
+        }
+        Ok(has_changed)
     }
 }
