@@ -137,7 +137,10 @@ impl Client {
 
     /// For a call of several requests, which must end within one timeout.
     pub(crate) fn with_one_deadline(&self) -> Client {
-        Client { limit: TimeLimit::Since(Instant::now()), ..self.clone() }
+        match self.limit {
+            TimeLimit::Until(end) => self.ending_at(end.min(Instant::now() + self.timeout())),
+            _ => Client { limit: TimeLimit::Since(Instant::now()), ..self.clone() },
+        }
     }
 
     /// For something that outlasts the call that has made it.
@@ -352,6 +355,11 @@ impl Client {
     pub(crate) fn new_request_id(&self) -> (RequestId, Stamp) {
         let counter = self.inner.requests.fetch_add(1, Ordering::Relaxed) + 1;
         (RequestId { client: self.inner.id, counter }, self.inner.clock.stamp())
+    }
+
+    /// For the requests of a function, which end at this time at the latest.
+    pub(crate) fn ending_at(&self, end: Instant) -> Client {
+        Client { limit: TimeLimit::Until(end), ..self.clone() }
     }
 
     /// The timeout from its [`Options`].

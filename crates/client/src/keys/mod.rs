@@ -13,6 +13,7 @@ pub(crate) mod list;
 pub(crate) mod outcome;
 pub(crate) mod pager;
 mod prefixes;
+mod primary_probe;
 pub(crate) mod ranges;
 mod request_clock;
 pub(crate) mod retry;

@@ -3,13 +3,15 @@
 //! The first attempt goes to the partition's primary. If a follower is much nearer, it vouches for a read (P17, confirmed reads), and
 //! a write goes through it (P103, early answers). If the attempt gets no answer, the next attempt takes a detour through another node,
 //! which forwards it. After that, primary and detours alternate. A primary that is only busy gets no detour. An attempt whose data is
-//! still travelling is not repeated (P72, travelling data). A new view ends every pause at once.
+//! still travelling is not repeated (P72, travelling data), and neither is a function's commit that only waits (P115, waiting commits).
+//! A new view ends every pause at once.
 //!
 //! All attempts carry the same request ID, so a second attempt gets the answer of the first one instead of taking effect again
 //! (P28, request IDs). After a lost answer, [`wire::retries`] decides whether the outcome is known.
 
 use crate::error::{Error, Unanswered, UnansweredCause};
 use crate::keys::answer::Answer;
+use crate::keys::primary_probe::SentToPrimary;
 use crate::keys::request_clock::RequestClock;
 use crate::keys::time_limit::TimeLimit;
 use crate::transport::node_stream::is_of_another_cluster;
@@ -78,6 +80,8 @@ struct Attempt {
     reply: oneshot::Receiver<Reply>,
     /// P17 (confirmed reads): a follower's word that the primary's term is still the newest.
     receipt: Option<Vouchers>,
+    /// P115 (waiting commits): for the commit of a function.
+    waiting: Option<SentToPrimary>,
 }
 
 /// What to do after an attempt.
@@ -118,7 +122,7 @@ impl<'a> RetriedRequest<'a> {
     pub(crate) async fn run(mut self) -> Result<Answer, Error> {
         loop {
             let now = Instant::now();
-            if now >= self.deadline() {
+            if now >= self.end_of_attempts() {
                 return Err(self.out_of_time());
             }
             let next = match self.send(now) {
@@ -140,6 +144,11 @@ impl<'a> RetriedRequest<'a> {
         self.limit.deadline(self.began, self.timeout)
     }
 
+    /// No attempt begins after this, and a node gives up what it has not decided by then. The client may wait longer for the answer.
+    fn end_of_attempts(&self) -> Instant {
+        if self.may_have_happened { self.deadline() } else { self.limit.deadline_if_settled(self.began, self.timeout) }
+    }
+
     /// The time for the next attempt of a small request.
     fn attempt_timeout(&self) -> Duration {
         ATTEMPT_TIMEOUT_MIN.saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX))
@@ -154,10 +163,10 @@ impl<'a> RetriedRequest<'a> {
 
     /// Sends the next attempt. Returns `None` if the view knows no node for it.
     fn send(&mut self, now: Instant) -> Option<Attempt> {
-        let patience = Some(self.patience());
+        let patience = self.patience();
         // The stream enforces a fixed deadline. `wait_for` enforces one that may move.
         let deadline = if self.limit.may_move() { now + TIMEOUT_MAX } else { self.deadline() };
-        let remaining_ms = self.deadline().duration_since(now).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
+        let remaining_ms = self.end_of_attempts().duration_since(now).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
         if self.may_have_happened {
             self.operation.answer_was_lost();
         }
@@ -191,13 +200,22 @@ impl<'a> RetriedRequest<'a> {
         self.sent_to = Some((node, routes.view.epoch));
         let routed = Some((self.partition, routes.view.epoch));
         let (caller, reply) = oneshot::channel();
-        stream.push(request, PendingRequest { routed, began: now, deadline, patience, reply: ReplyTo::Caller(caller) });
-        Some(Attempt { reply, receipt })
+        let (partition, primary) = (self.partition, to_primary.0);
+        let reply_to = ReplyTo::Caller(caller);
+        let pending =
+            PendingRequest { routed, began: now, renewed: now, deadline, patience: Some(patience), reply: reply_to };
+        let sent = SentToPrimary { partition, primary, node, number: stream.push(request, pending), patience };
+        let waiting = self.may_return_to_function().then_some(sent);
+        Some(Attempt { reply, receipt, waiting })
     }
 
     /// Waits for the end of an attempt, and decides what follows.
     async fn finish(&mut self, attempt: Attempt) -> Result<Next, Error> {
-        let next = match self.wait_for(attempt.reply).await {
+        let reply = match attempt.waiting {
+            Some(sent) => Box::pin(self.wait_at_primary(attempt.reply, sent)).await,
+            None => self.wait_for(attempt.reply).await,
+        };
+        let next = match reply {
             Some(Ok(response)) => self.handle_response(response)?,
             Some(Err(unanswered)) => return Ok(self.handle_no_answer(&unanswered)),
             None => return Err(self.out_of_time()),
@@ -209,6 +227,14 @@ impl<'a> RetriedRequest<'a> {
             return Ok(Next::RetryNow);
         }
         Ok(next)
+    }
+
+    async fn wait_at_primary(&self, reply: oneshot::Receiver<Reply>, sent: SentToPrimary) -> Option<Reply> {
+        tokio::select! {
+            biased;
+            reply = self.wait_for(reply) => reply,
+            never = sent.keep_waiting(self.views) => match never {},
+        }
     }
 
     /// Returns `None` if a deadline that may move has passed. Only reads have such a deadline.

@@ -4,6 +4,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// This share of the timeout is added to learn the outcome of a commit that was decided in its last moment.
+const SETTLING_SHARE: u32 = 8;
+
 /// Where the client's timeout counts from.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum TimeLimit {
@@ -12,6 +15,8 @@ pub(crate) enum TimeLimit {
     EachRequest,
     /// From this time, for all requests of one call.
     Since(Instant),
+    /// As `EachRequest`, but the requests end at this time at the latest. One that may have taken effect gets a little longer.
+    Until(Instant),
     /// From the last answer to any request of a scan, if that is later. Its pages wait for each other on a thin line.
     WhileProgressing(Arc<Mutex<Instant>>),
 }
@@ -25,10 +30,19 @@ impl TimeLimit {
     pub(crate) fn deadline(&self, began: Instant, timeout: Duration) -> Instant {
         let counts_from = match self {
             TimeLimit::EachRequest => began,
+            TimeLimit::Until(end) => return (began + timeout).min(*end + timeout / SETTLING_SHARE),
             TimeLimit::Since(since) => *since,
             TimeLimit::WhileProgressing(last) => began.max(*last.lock().unwrap_or_else(PoisonError::into_inner)),
         };
         counts_from + timeout
+    }
+
+    /// When a request ends that has had no effect so far.
+    pub(crate) fn deadline_if_settled(&self, began: Instant, timeout: Duration) -> Instant {
+        match self {
+            TimeLimit::Until(end) => (began + timeout).min(*end),
+            _ => self.deadline(began, timeout),
+        }
     }
 
     pub(crate) fn may_move(&self) -> bool {

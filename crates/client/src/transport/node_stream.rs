@@ -139,19 +139,28 @@ impl NodeStream {
         NodeStream { shared }
     }
 
-    /// Sends a request with the next batch, under a number that is chosen here. Never blocks.
-    pub(crate) fn push(&self, mut request: v1::Request, pending: PendingRequest) {
-        let sender = {
+    /// Sends a request with the next batch, and returns the number that it has chosen for it. Never blocks.
+    pub(crate) fn push(&self, mut request: v1::Request, pending: PendingRequest) -> u64 {
+        let (number, sender) = {
             let mut state = self.shared.lock();
-            request.number = state.pending.insert(pending);
+            let number = state.pending.insert(pending);
+            request.number = number;
             state.outbox.push(request);
             self.shared.connect(&mut state);
-            state.sender.take()
+            (number, state.sender.take())
         };
         if let Some(sender) = sender {
             sender.wake();
         }
         self.shared.context.request_added();
+        number
+    }
+
+    /// Lets the request's patience begin again.
+    pub(crate) fn renew_patience(&self, number: u64) {
+        if let Some(request) = self.shared.lock().pending.get_mut(number) {
+            request.renewed = Instant::now();
+        }
     }
 
     /// Asks for the receipt of a batch that has not left yet, unless that would not pay.

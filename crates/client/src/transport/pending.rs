@@ -19,6 +19,8 @@ pub(crate) struct PendingRequest {
     /// The partition, and the epoch of the view that chose this node. `None` if the caller chose the node.
     pub(crate) routed: Option<(PartitionId, Epoch)>,
     pub(crate) began: Instant,
+    /// P115 (waiting commits): the patience counts from here, if that is later.
+    pub(crate) renewed: Instant,
     pub(crate) deadline: Instant,
     /// For an attempt that its caller would repeat: it fails after this time, unless its stream excuses that.
     pub(crate) patience: Option<Duration>,
@@ -29,14 +31,14 @@ impl PendingRequest {
     /// A request that is sent only once.
     pub(crate) fn single(routed: Option<(PartitionId, Epoch)>, timeout: Duration, reply: ReplyTo) -> PendingRequest {
         let began = Instant::now();
-        PendingRequest { routed, began, deadline: began + timeout, patience: None, reply }
+        PendingRequest { routed, began, renewed: began, deadline: began + timeout, patience: None, reply }
     }
 
     /// Whether nobody waits for the answer any longer. No attempt is late before it has waited for `excused`.
     pub(crate) fn is_over(&self, now: Instant, excused: Duration) -> bool {
         let is_cancelled = || matches!(&self.reply, ReplyTo::Caller(caller) if caller.is_closed());
-        self.deadline <= now
-            || self.patience.is_some_and(|patience| now - self.began >= patience.max(excused) || is_cancelled())
+        let waited = now - self.began.max(self.renewed);
+        self.deadline <= now || self.patience.is_some_and(|patience| waited >= patience.max(excused) || is_cancelled())
     }
 }
 
@@ -87,6 +89,12 @@ impl PendingRequests {
         slot.uses = slot.uses.wrapping_add(1);
         slot.request = Some(request);
         u64::from(slot.uses) << 32 | u64::from(index)
+    }
+
+    /// The request with this number, if it still waits.
+    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut PendingRequest> {
+        let slot = self.slots.get_mut(number as u32 as usize)?;
+        slot.request.as_mut().filter(|_| u64::from(slot.uses) == number >> 32)
     }
 
     /// Removes the request with this number, if it still waits.

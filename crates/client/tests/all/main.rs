@@ -12,4 +12,5 @@ mod outcomes;
 mod receipts;
 mod safe_defaults;
 mod slow_lists;
+mod waiting_commits;
 mod watching;

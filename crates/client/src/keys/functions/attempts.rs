@@ -34,25 +34,45 @@ pub struct Attempts {
     client: Client,
     ticket: Arc<Ticket>,
     began: Instant,
+    run_began: Instant,
+    /// The time of the quickest run. It is the function's own, and the rest is waiting.
+    own_time: Option<Duration>,
     first_stamp: Stamp,
     claim: Claim,
     failures: u32,
 }
 
 impl Attempts {
-    /// The client's timeout counts from now.
+    /// The client's timeout counts from now, but leaves out the time of one run.
     pub fn new(client: &Client) -> Attempts {
         let began = Instant::now();
         let turn_lasts = client.leaders().ways().stretch(TURN_MAX);
         let ticket = Arc::new(Ticket::new(client.turns().clone(), turn_lasts, began + client.timeout()));
         let (id, first_stamp) = client.new_request_id();
         let claim = Claim::new(client, id, first_stamp);
-        Attempts { client: client.clone(), ticket, began, first_stamp, claim, failures: 0 }
+        Attempts {
+            client: client.clone(),
+            ticket,
+            began,
+            run_began: began,
+            own_time: None,
+            first_stamp,
+            claim,
+            failures: 0,
+        }
     }
 
     /// Returns the argument for the next run of the function.
     pub fn begin(&self) -> Tx {
-        Tx::new(self.client.clone(), self.ticket.clone(), self.failures > 0)
+        Tx::new(self.timed_client(), self.ticket.clone(), self.failures > 0)
+    }
+
+    /// P115 (waiting commits): the timeout is for waiting, so a function that is slow by itself still gets time for its commit.
+    fn timed_client(&self) -> Client {
+        match self.own_time {
+            Some(own_time) => self.client.ending_at(self.began + own_time + self.client.timeout()),
+            None => self.client.clone(),
+        }
     }
 
     /// Makes the writes of a run. Returns false if the function has to run again instead.
@@ -95,6 +115,17 @@ impl Attempts {
         transaction: Transaction,
         ranges: Vec<ListedRange>,
     ) -> Result<Option<Transacted>, Error> {
+        self.own_time = Some(self.run_began.elapsed().min(self.own_time.unwrap_or(Duration::MAX)));
+        let outcome = self.commit_in_turn(transaction, ranges).await;
+        self.run_began = Instant::now();
+        outcome
+    }
+
+    async fn commit_in_turn(
+        &mut self,
+        transaction: Transaction,
+        ranges: Vec<ListedRange>,
+    ) -> Result<Option<Transacted>, Error> {
         let read = keys_read(&transaction, &ranges);
         // A key that all transactions only read must not make them queue.
         let changed = keys_read_and_changed(&transaction, &ranges, &read);
@@ -132,14 +163,18 @@ impl Attempts {
     async fn send(&mut self, transaction: Transaction, ranges: Vec<ListedRange>) -> Result<Transacted, Error> {
         let stamp =
             if self.began.elapsed() < SAME_STAMP_MAX { self.first_stamp } else { self.client.new_request_id().1 };
+        let client = self.timed_client();
         let mut backoff = REFUSED_BACKOFF;
         loop {
             let rank = self.claim.rank_for(&transaction, self.began.elapsed());
             let pause = backoff.next_pause();
-            match self.client.execute(transaction.clone(), OnFailure::Cancel, ranges.clone(), Some(stamp), rank).await {
+            match client.execute(transaction.clone(), OnFailure::Cancel, ranges.clone(), Some(stamp), rank).await {
                 Err(Error::NotDone { code: ErrorCode::Conflict, .. }) if self.check_time_left(pause).is_ok() => {
                     self.claim.note_loss();
                     tokio::time::sleep(pause.mul_f64(0.5 + 0.5 * self.client.views().random())).await;
+                }
+                Err(Error::NotDone { code: ErrorCode::DeadlineExceeded, .. }) if self.failures > 0 => {
+                    return Err(self.lost_each_time());
                 }
                 outcome => return outcome,
             }
@@ -156,10 +191,14 @@ impl Attempts {
 
     fn check_time_left(&self, needed: Duration) -> Result<(), Error> {
         if self.began.elapsed() + needed >= self.client.timeout() {
-            let message = format!("other writes changed the keys during each of {} attempts", self.failures);
-            return Err(Error::NotDone { code: ErrorCode::Conflict, message });
+            return Err(self.lost_each_time());
         }
         Ok(())
+    }
+
+    fn lost_each_time(&self) -> Error {
+        let message = format!("other writes changed the keys during each of {} attempts", self.failures);
+        Error::NotDone { code: ErrorCode::Conflict, message }
     }
 }
 
