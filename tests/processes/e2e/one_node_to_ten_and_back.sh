@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../../.."
 
 keys=${KEYS:-10000}
 port=${PORT:-23500}
-cargo build --quiet --release --locked -p dhtctl
+cargo build --quiet --release --locked -p dhtctl -p viewleader -p storaged
 dhtctl="${CARGO_TARGET_DIR:-target}/release/dhtctl"
 work=$(mktemp -d)
 export DHT_LEADERS=127.0.0.1:$port
