@@ -149,7 +149,7 @@ impl LocksWorkload {
                 self.look(worker, guard, lease);
             }
             let key = worker.random.below(KEYS);
-            if !self.write(worker, guard, key).await || !worker.next().await {
+            if !Box::pin(self.write(worker, guard, key)).await || !worker.next().await {
                 break;
             }
         }
