@@ -197,19 +197,22 @@ impl Story<'_> {
             () = self.expect_in_status(bucket::FULL) => {}
             () = crowd => {}
         }
+        world.trace(format_args!("the target has room for {} bytes", bucket.lock().capacity_bytes.unwrap_or_default()));
         let position = logs::position();
         let short = Duration::from_secs(40);
         let has_history = points.lock().present().count() > 20 && !bucket.lock().has_lost_something();
         let began_ms = world.now_ms();
         let old_points = || points.lock().present().filter(|point| point.snapshot.true_ms < began_ms).count();
         let (count, goes_on) = (old_points(), self.archivers.change_keep(short).await);
-        // The target may be too small for the shorter time, too. It is then full again after a few points.
-        if goes_on || (points.lock().has_point_since(began_ms) && old_points() <= count / 2) {
+        // The target may be too small for the shorter time, too. It is then full again after a few points. And if clients have
+        // written more than the old points took, not even one fits. Then all must be gone but the last, which never expires.
+        let may_stay = if points.lock().has_point_since(began_ms) { count / 2 } else { 1 };
+        if goes_on || old_points() <= may_stay {
             world.count(Moment::FullTargetFreed);
         } else if has_history {
             world.violate(
                 "P44: a shorter --keep works on a full target",
-                format_args!("status says {:?}", self.scene.trouble()),
+                format_args!("{} of {count} points are left, and status says {:?}", old_points(), self.scene.trouble()),
             );
         }
         if has_history && !logs::has_since(position, "will be deleted") {
