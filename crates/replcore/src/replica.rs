@@ -82,7 +82,7 @@ pub enum RoleSummary {
 pub enum Unsettled {
     /// P22 (lock lifetime), P86 (exact fences): a transaction or a check for which readers wait.
     Attempt(types::AttemptId),
-    /// P103 (early answers).
+    /// P103 (early answers), P86 (exact fences): an entry for which readers wait.
     Entry(PartitionId, Seq),
 }
 
@@ -567,9 +567,9 @@ impl Replica {
     /// What a client may know to have happened, although this primary has not committed it.
     pub fn unsettled(&self) -> Vec<Unsettled> {
         let Role::Primary(primary) = &self.role else { return Vec::new() };
-        let early = self.local.data.committed.next().0..=primary.answered_early().0;
-        let early = early.map(|seq| Unsettled::Entry(self.local.partition, Seq(seq)));
-        primary.hiding_attempts().map(Unsettled::Attempt).chain(early).collect()
+        let happened = self.local.data.committed.next().0..=primary.happened_through().0;
+        let happened = happened.map(|seq| Unsettled::Entry(self.local.partition, Seq(seq)));
+        primary.hiding_attempts().map(Unsettled::Attempt).chain(happened).collect()
     }
 
     /// If this is the primary: its unfinished transactions.

@@ -62,8 +62,9 @@ impl Primary {
         key: &Bytes,
     ) {
         let Some(forwarder) = state.forwarder(handle) else { return };
-        let version = local.data.overlay.newest_at(&RecordKey::user(key.clone()), self.early.through);
-        let Some(version) = version.filter(|version| version.seq > local.data.committed) else { return };
+        let version = local.data.overlay.newest_at(&RecordKey::user(key.clone()), self.happened_through());
+        let answered_early = local.data.committed.next()..=self.early.through;
+        let Some(version) = version.filter(|version| answered_early.contains(&version.seq)) else { return };
         let must_wait = self.transactions.locks.hides(key) || self.key_expiry.may_be_over(&local.data, state, key);
         if must_wait || version.value.as_ref().is_some_and(|value| value.len() > EARLY_VALUE_BYTES_MAX) {
             return;
@@ -74,6 +75,11 @@ impl Primary {
     }
 
     // ------------------------------------------------------------------------------------------ later reads
+
+    /// The entries up to here count for each new read, committed or not. P86 (exact fences): so do those before a check.
+    pub(crate) fn happened_through(&self) -> Seq {
+        self.early.through.max(self.transactions.asked_after)
+    }
 
     /// The entry whose commit a read that arrives now has to wait for. It may be committed already.
     pub(super) fn awaited_by(&self, local: &LocalReplica, read: &ReadKind) -> Seq {
@@ -86,10 +92,11 @@ impl Primary {
     }
 
     pub(super) fn awaited_by_key(&self, local: &LocalReplica, key: &Bytes) -> Seq {
-        if self.early.through <= local.data.committed {
+        let through = self.happened_through();
+        if through <= local.data.committed {
             return Seq(0);
         }
-        let version = |kind| local.data.overlay.newest_at(&RecordKey { kind, name: key.clone() }, self.early.through);
+        let version = |kind| local.data.overlay.newest_at(&RecordKey { kind, name: key.clone() }, through);
         [RecordKind::User, RecordKind::Expiry]
             .into_iter()
             .filter_map(version)
@@ -103,13 +110,13 @@ impl Primary {
             // P102 (drafts): it shows the end of the log.
             _ if query.is_draft => Seq(0),
             // A position must not be before any acknowledged write, because watches and backups begin there.
-            0 if query.is_for_page() => self.early.through,
+            0 if query.is_for_page() => self.happened_through(),
             _ => self.awaited_by_range(local, &query.range),
         }
     }
 
     fn awaited_by_range(&self, local: &LocalReplica, range: &KeyRange) -> Seq {
-        let (committed, through) = (local.data.committed, self.early.through);
+        let (committed, through) = (local.data.committed, self.happened_through());
         let is_changed = || local.data.first_change(&[ListedRange::new(range.clone(), committed)], through).is_some();
         if through > committed && is_changed() { through } else { Seq(0) }
     }

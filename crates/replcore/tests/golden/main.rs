@@ -35,6 +35,7 @@ scripts![
     early_votes,
     edits,
     exact_fences,
+    exact_fences_and_earlier_writes,
     exact_fences_in_transactions,
     fenced_reads,
     fencing_ended_grants,

@@ -10,6 +10,9 @@
 //! readers ────────────────────────┤███████████████████████████████████████├────
 //! ```
 //!
+//! The write may depend on entries that are not committed yet. Those have happened by then, too. So a read that arrives after the
+//! question waits for them, if they change what it reads.
+//!
 //! A *check* is a group of writes that share one question. It locks their keys as an attempt of a transaction does, and has the ID of
 //! one. A partition has one check under way. The next one gathers writes meanwhile, and begins after the commit, so readers get their
 //! turn between any two.
@@ -99,6 +102,7 @@ impl Primary {
             return;
         }
         let Some(mut check) = transactions.next_check.take() else { return };
+        transactions.asked_after = local.data.log.last().seq;
         transactions.locks.hide(check.id, &check.keys);
         for (attempt, keys) in &check.attempts {
             transactions.locks.hide(*attempt, keys);

@@ -211,7 +211,8 @@ pub(crate) struct Transactions {
     /// P86 (exact fences): the check that waits for its answer, and the one that gathers writes.
     pub(super) open_check: Option<Check>,
     pub(super) next_check: Option<Check>,
-    /// The last entry of the last check.
+    /// The last entry before the question of the last check, and the last entry of that check.
+    pub(crate) asked_after: Seq,
     pub(super) checked_through: Seq,
     /// As participant.
     pub(super) prepared: BTreeMap<AttemptId, Prepared>,
@@ -237,7 +238,7 @@ impl Hash for Transactions {
         (is_rebuilt, locks, counter, attempts, prepared, decided, finished).hash(hasher);
         (&self.on_commit, &self.waiters, &self.unlocked, &self.recent_deletes).hash(hasher);
         (self.is_resumed, &self.final_messages, &self.claims).hash(hasher);
-        (&self.open_check, &self.next_check, self.checked_through).hash(hasher);
+        (&self.open_check, &self.next_check, self.asked_after, self.checked_through).hash(hasher);
     }
 }
 
