@@ -356,7 +356,7 @@ impl LoadedNamespace {
 
     async fn read_head_and_state(&mut self) -> Result<(), Error> {
         let shared = self.shared.clone();
-        let mut incomplete = None;
+        let (mut incomplete, mut turn) = (None, None);
         let damaged = |why| Error::Damaged(shared.log.name().clone(), why);
         loop {
             let sightings = shared.retained.leases.sightings();
@@ -385,8 +385,13 @@ impl LoadedNamespace {
                 self.publish(head, state, proof);
                 return Ok(());
             }
-            if self.jump(&head, state).await? {
+            if self.jump(&head, state.clone()).await? {
                 return Ok(());
+            }
+            // Fronts that have not diverged go on writing, and would always be first.
+            if self.has_diverged {
+                self.stale = Some(Arc::new(Snapshot { head, state, proof }));
+                turn.get_or_insert_with(|| shared.log.wait_in_line()).wait().await;
             }
         }
     }

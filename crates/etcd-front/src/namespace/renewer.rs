@@ -4,10 +4,9 @@
 //! quick, and doesn't wait in line. Its commits don't void a long evaluation: see [`Draft::rebase`].
 
 use super::shared::{Proof, Shared, Snapshot};
-use super::writer::LOSSES_MAX;
 use crate::machine::{Draft, Replay, State};
 use crate::refusal::Refusal;
-use crate::storage::{Error, Head, Precedence, Swap};
+use crate::storage::{Error, Head, LOSSES_MAX, Precedence, Swap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};

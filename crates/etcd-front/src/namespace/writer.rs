@@ -12,7 +12,7 @@ use super::shared::{Proof, Published, Shared, Snapshot};
 use crate::blocking;
 use crate::machine::Draft;
 use crate::refusal::Refusal;
-use crate::storage::{Error, Head, Precedence, Swap};
+use crate::storage::{Error, Head, LOSSES_MAX, Precedence, Swap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -31,8 +31,6 @@ const COMMIT_TIME_MAX: Duration = Duration::from_millis(200);
 const RIVALS_MAX: u32 = 3;
 /// A watch of the log also reports the front's own commits. For larger ones, that costs more than the reads that it saves.
 const ECHOED_BYTES_MAX: usize = 256 << 10;
-/// After this many races lost in a row, a writer waits in line.
-pub(super) const LOSSES_MAX: u32 = 4;
 /// Time for a quick writer in the line to finish. Without it, each writer would join the line before the other has left.
 const LINE_PAUSE: Duration = Duration::from_millis(25);
 /// After the last sign of a rival, commits don't overlap for this long. A rival can't win against a head that changes all the time.

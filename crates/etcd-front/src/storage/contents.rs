@@ -231,10 +231,10 @@ impl Namespaces {
         }
         let checkpoint = log.save(before.id, before.end.far_after(), contents.state.clone(), None).await?;
         let checkpoint = checkpoint.ok_or_else(|| Error::Interrupted(name.clone()))?;
-        loop {
+        let race = || async {
             let mut head = log.head().await?;
             if head.id != before.id || head.end.slot >= checkpoint.at.slot || !acceptable(&head) {
-                return Ok(None);
+                return Ok(Some(None));
             }
             contents.check_recipient(name, &head, recipient)?;
             if is_vacant(&head) {
@@ -246,14 +246,14 @@ impl Namespaces {
             head.settings = settings.unwrap_or(head.settings);
             head.describe(&contents.state, 0);
             match log.swap(head, Bytes::new(), Precedence::First).await? {
-                Swap::Done { head, .. } => {
-                    // If this fails, the next checkpoint deletes the garbage.
-                    let _best_effort = log.collect_garbage(&head).await;
-                    return Ok(Some(Summary::of(name, &head)));
-                }
-                Swap::Lost => {}
-                Swap::CheckpointLost => return Err(Error::Interrupted(name.clone())),
+                Swap::Done { head, .. } => Ok(Some(Some(head))),
+                Swap::Lost => Ok(None),
+                Swap::CheckpointLost => Err(Error::Interrupted(name.clone())),
             }
-        }
+        };
+        let Some(head) = log.until_won(race).await? else { return Ok(None) };
+        // If this fails, the next checkpoint deletes the garbage.
+        let _best_effort = log.collect_garbage(&head).await;
+        Ok(Some(Summary::of(name, &head)))
     }
 }

@@ -4,7 +4,7 @@ use super::error::Error;
 use super::head::{Checkpoint, Head, Position};
 use super::name::{CONTENDED, HEAD, Name, Part, TURNS};
 use super::revisions;
-use super::turns::Turn;
+use super::turns::{LOSSES_MAX, Turn};
 use crate::blocking::FreedElsewhere;
 use crate::machine::{Change, Replay, State};
 use bytes::Bytes;
@@ -208,6 +208,26 @@ impl Log {
 
     pub(crate) fn wait_in_line(&self) -> Turn {
         Turn::join(self.store.clone(), self.key(TURNS).into())
+    }
+
+    /// Repeats a read of the head and a swap, which returns `None` if it has lost. From afar, that wins against a busy front only in line.
+    pub(super) async fn until_won<T, F>(&self, race: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Option<T>, Error>>,
+    {
+        for _ in 0..LOSSES_MAX {
+            if let Some(outcome) = race().await? {
+                return Ok(outcome);
+            }
+        }
+        let mut turn = self.wait_in_line();
+        turn.wait().await;
+        loop {
+            if let Some(outcome) = race().await.transpose() {
+                turn.leave().await;
+                return outcome;
+            }
+        }
     }
 
     /// A transaction that counts only while the head is as it was read.

@@ -28,3 +28,4 @@ pub use head::{Credential, Settings};
 pub(crate) use log::{Gap, Log, Precedence, PreparedSwap, Swap};
 pub use name::{Name, Part};
 pub use namespaces::{Namespaces, Summary};
+pub(crate) use turns::LOSSES_MAX;

@@ -162,13 +162,15 @@ impl Namespaces {
         change: impl Fn(&mut Head) -> Result<(), Error>,
     ) -> Result<Summary, Error> {
         let log = self.log(name);
-        loop {
+        let race = || async {
             let mut head = log.head().await?;
             change(&mut head)?;
-            if let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? {
-                return Ok(Summary::of(name, &head));
-            }
-        }
+            let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? else {
+                return Ok(None);
+            };
+            Ok(Some(Summary::of(name, &head)))
+        };
+        log.until_won(race).await
     }
 
     /// Deletes a namespace with all its keys, even a damaged one. If that is interrupted, a second call finishes it.
@@ -177,24 +179,26 @@ impl Namespaces {
     /// [`Error::Missing`], [`Error::Store`].
     pub async fn remove(&self, name: &Name) -> Result<(), Error> {
         let log = self.log(name);
-        loop {
+        let mark = || async {
             let stored = log.stored_head().await?.ok_or_else(|| Error::Missing(name.clone()))?;
             let mut head = match Head::decode(name, stored.clone()) {
                 Err(Error::Damaged(..)) => Head::new(log.new_id(), log.cluster(), Settings::default()),
                 head => head?,
             };
             if head.is_removed {
-                let erased_keys = log.erase(Some(&stored)).await?;
-                let has_deleted = self.forget(name, &head).await? || erased_keys > 0;
-                return if has_deleted { Ok(()) } else { Err(Error::Missing(name.clone())) };
+                return Ok(Some((head, false)));
             }
             head.is_removed = true;
             head.stored = Some(stored);
-            if let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? {
-                log.erase(head.stored.as_ref()).await?;
-                return self.forget(name, &head).await.map(drop);
-            }
-        }
+            let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? else {
+                return Ok(None);
+            };
+            Ok(Some((*head, true)))
+        };
+        let (head, has_marked) = log.until_won(mark).await?;
+        let erased_keys = log.erase(head.stored.as_ref()).await?;
+        let has_deleted = self.forget(name, &head).await? || erased_keys > 0;
+        if has_marked || has_deleted { Ok(()) } else { Err(Error::Missing(name.clone())) }
     }
 
     /// P36 (etcd namespaces): replaces the head of a removed namespace by its bits among the [`UsedNames`]. Returns whether it did.

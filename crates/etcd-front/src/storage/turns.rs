@@ -15,6 +15,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use types::Condition;
 
+/// After this many races lost in a row, a writer waits in line.
+pub(crate) const LOSSES_MAX: u32 = 4;
 /// How often a writer that waits looks at the line.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(200);

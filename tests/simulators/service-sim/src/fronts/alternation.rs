@@ -3,10 +3,11 @@
 use super::client::{Client, revision};
 use super::operator::Operator;
 use super::stage::Stage;
-use crate::process::Route;
-use crate::world::World;
+use crate::process::{Machine, Route};
+use crate::store::connect;
+use crate::world::{Shared, World};
 use check::random::Random;
-use etcd_front::Credential;
+use etcd_front::{Credential, Namespaces, Recipient};
 use futures::future::join_all;
 use std::time::Duration;
 use tokio::task::LocalSet;
@@ -116,6 +117,68 @@ async fn fronts_that_alternate_close_revoked_connections() {
             timeout(20 * route.commit, closed).await.expect("both fronts close the connection");
         };
         futures::join!(keep_putting(stage, &[0, 1], route.commit), revoke);
+    };
+    LocalSet::new().run_until(Box::pin(run)).await;
+}
+
+/// A front that has met a rival pauses for about one of its own commits. A distant command needs longer from its read to its swap.
+#[tokio::test(start_paused = true)]
+async fn a_distant_operator_gets_its_turn() {
+    let run = async {
+        let near = far(2);
+        let stage = &stage(&[near]).await;
+        let machine = Shared::<Machine>::default();
+        machine.lock().route = Some(Route { one_way: Duration::from_millis(40), ..near });
+        let namespaces = Namespaces::new(connect(&stage.world, &stage.cluster, &machine));
+        let tenant = &stage.tenants[0];
+        let client = Client::at(stage, 0, tenant, stage.valid_credentials(tenant).unwrap()).await.unwrap();
+        let put_for_ever = async {
+            loop {
+                let _may_be_removed = client.put("key", "value".into(), 0).await;
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let operate = async {
+            let (name, patience) = (&tenant.name, Duration::from_secs(3));
+            let credential = Credential { id: "brief".to_owned(), user: "app".to_owned(), expires_s: u64::MAX };
+            timeout(patience, namespaces.admit(name, &credential)).await.expect("it is admitted").unwrap();
+            timeout(patience, namespaces.revoke(name, "brief")).await.expect("it is revoked").unwrap();
+            let (contents, _) = stage.contents(name).unwrap();
+            timeout(patience, namespaces.rewind(name, &contents, Recipient::Owner))
+                .await
+                .expect("it is rewound")
+                .unwrap();
+            timeout(patience, namespaces.remove(name)).await.expect("it is removed").unwrap();
+        };
+        tokio::select! {
+            biased;
+            () = Box::pin(operate) => {}
+            _ = put_for_ever => {}
+        }
+    };
+    LocalSet::new().run_until(Box::pin(run)).await;
+}
+
+/// The store loses a write that only the distant front has seen. That front has to skip revisions before it serves again.
+#[tokio::test(start_paused = true)]
+async fn a_front_that_has_diverged_gets_its_turn() {
+    let run = async {
+        let route = far(20);
+        let stage = &stage(&[Route { one_way: Duration::from_micros(100), ..route }, route]).await;
+        let tenant = &stage.tenants[0];
+        let distant = Client::at(stage, 1, tenant, stage.valid_credentials(tenant).unwrap()).await.unwrap();
+        distant.put("key", "kept".into(), 0).await.unwrap();
+        let copy = stage.cluster.lock().disks.clone();
+        let lost = distant.put("key", "lost".into(), 0).await.unwrap();
+        stage.set_cut_off(1, true);
+        stage.cluster.lock().put_back(copy);
+        let come_back = async {
+            sleep(10 * route.commit).await;
+            stage.set_cut_off(1, false);
+            let answer = timeout(Duration::from_secs(8), distant.range("key")).await.expect("it serves again");
+            assert!(revision(answer.unwrap().header.as_ref()) > lost + 1_000_000);
+        };
+        futures::join!(keep_putting(stage, &[0], 3 * route.commit), come_back);
     };
     LocalSet::new().run_until(Box::pin(run)).await;
 }
