@@ -200,11 +200,15 @@ fn is_founded(catalog: &Catalog) -> bool {
     catalog.packs.values().any(|pack| pack.entries.is_empty() && pack.label.follows.is_empty())
 }
 
-/// One stray pack may have all keys of a small cluster, and so a restorable point. But it names the pack before it.
+/// One stray pack may have all keys of a small cluster, and so a restorable point. But a new pack names the pack before it, and a
+/// merged one is never the last of an archive.
 fn has_only_strays(reader: &Reader) -> bool {
     let (catalog, missing) = (reader.catalog(), reader.findings().missing);
     let lacks_predecessor = |pack: &Arc<Pack>| pack.label.follows.iter().any(|(_, name)| missing.contains(name));
-    has_few_packs(&catalog) && !is_founded(&catalog) && catalog.in_order().first().is_some_and(lacks_predecessor)
+    let is_torn_off = |packs: Vec<Arc<Pack>>| {
+        !packs.is_empty() && packs.iter().find(|pack| pack.label.replaces.is_empty()).is_none_or(lacks_predecessor)
+    };
+    has_few_packs(&catalog) && !is_founded(&catalog) && is_torn_off(catalog.in_order())
 }
 
 /// Whether the target is empty, or has only a few packs that make no point.

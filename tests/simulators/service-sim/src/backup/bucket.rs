@@ -2,6 +2,7 @@
 
 use crate::backup::losses::Losses;
 use crate::backup::plan::Plan;
+use crate::logs;
 use crate::world::{Moment, Shared, World};
 use archive::{Key, Objects, Target};
 use async_trait::async_trait;
@@ -68,6 +69,8 @@ pub(crate) struct Bucket {
     /// Readers may miss objects until this time: while the volume is gone, and if packs had to go before the archive could say that
     /// their points have expired (P44, history is kept).
     pub(crate) incomplete_until_ms: u64,
+    /// The place in the trace at which the last of those packs went.
+    went_early_at: usize,
     /// Who has last written a pack, and when.
     last_writer: (u64, u64),
 }
@@ -219,6 +222,10 @@ impl Objects for Access {
             if name.contains('+') {
                 world.count(Moment::PacksMerged);
             } else if name.ends_with(".pack") && !bucket.reached().contains_key(&name) {
+                // Only the session that has deleted them knows that they had expired. Each later one begins with this warning.
+                if bucket.incomplete_until_ms == u64::MAX && logs::has_since(bucket.went_early_at, "is shorter than") {
+                    bucket.losses.add([], world.now_ms());
+                }
                 bucket.incomplete_until_ms = bucket.incomplete_until_ms.min(world.now_ms() + CHECK_MAX_MS);
                 bucket.fresh_bytes += bytes.len() as u64;
                 let (other, other_ms) = std::mem::replace(&mut bucket.last_writer, (program, world.now_ms()));
@@ -240,7 +247,7 @@ impl Objects for Access {
         let delete = move |bucket: &mut Bucket, world: &World| {
             world.trace(format_args!("  bucket: delete {name}"));
             if bucket.is_blocked && bucket.awaits_room && name.ends_with(".pack") {
-                bucket.incomplete_until_ms = u64::MAX;
+                (bucket.incomplete_until_ms, bucket.went_early_at) = (u64::MAX, logs::position());
             }
             bucket.set(&name, None, world.now_ms());
             Ok(())

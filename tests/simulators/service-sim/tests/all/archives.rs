@@ -207,6 +207,35 @@ async fn an_archive_of_any_age_is_healed() {
     }
 }
 
+/// P46 (trouble is seen). The packs that are in flight when a volume is unmounted land on the disk below it.
+#[tokio::test(start_paused = true)]
+async fn stray_packs_do_not_pass_for_the_archive() {
+    for has_new_pack in [false, true] {
+        let (memory, store) = (Arc::new(Memory::default()), cold_store().await);
+        let write_until_merged = async {
+            // A merged pack has a plus in its name.
+            while !memory.list().await.unwrap().keys().any(|name| name.contains('+')) {
+                store.put("warm".into(), "again".into(), Condition::None).await.unwrap();
+                sleep(Duration::from_secs(5)).await;
+            }
+        };
+        archiver(&store, memory.target(None)).follow(write_until_merged).await.unwrap();
+        let packs = Vec::from_iter(memory.list().await.unwrap().into_keys().filter(|name| name.contains(".pack")));
+        let is_stray = |name: &String| name.contains('+') || has_new_pack && Some(name) == packs.last();
+        packs.iter().filter(|name| !is_stray(name)).for_each(|name| memory.set(name, None));
+        let strays = memory.list().await.unwrap();
+
+        let archiver = archiver(&store, memory.target(None));
+        let complaint = async {
+            sleep(Duration::from_secs(60)).await;
+            let trouble = archiver.progress.borrow().trouble().map(str::to_owned);
+            assert!(trouble.as_ref().is_some_and(|trouble| trouble.contains("--forget")), "{strays:?}: {trouble:?}");
+        };
+        assert!(archiver.follow(complaint).await.is_err());
+        assert_eq!(memory.list().await.unwrap(), strays);
+    }
+}
+
 /// P67 (damage is healed), in the blocks of a pack and in its index.
 #[tokio::test(start_paused = true)]
 async fn damage_is_healed_while_the_archiver_runs() {
