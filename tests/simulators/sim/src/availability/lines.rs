@@ -10,7 +10,7 @@ use super::scene::Finding;
 use super::writers::Writers;
 use crate::event_queue::{MS, Micros, SECOND};
 use crate::world::World;
-use types::PartitionId;
+use types::{NodeId, PartitionId};
 
 const THIN_FOR: Micros = 10 * SECOND;
 /// After that, the queues drain.
@@ -31,6 +31,12 @@ pub(super) struct Lines {
     /// At the beginning.
     failovers: u64,
     writes: usize,
+    primary: Option<NodeId>,
+}
+
+/// Of the partition with the long values.
+fn busy_primary(world: &World) -> Option<NodeId> {
+    world.viewleaders.state().configurations().next().and_then(|(_, it)| it.primary())
 }
 
 impl Lines {
@@ -40,6 +46,7 @@ impl Lines {
         if load.partitions[1].value_bytes == value_bytes {
             return None;
         }
+        let primary = busy_primary(world);
         let ctx = &mut world.ctx;
         let (value_takes, far_machine) = (ctx.between(150 * MS, 850 * MS), ctx.random.index(ctx.plan.founders));
         ctx.trace.note(ctx.now, &[], || {
@@ -47,7 +54,7 @@ impl Lines {
         });
         ctx.network.thin_out(Some((value_bytes, value_takes)));
         let (failovers, writes) = (world.viewleaders.failovers(), writers.acknowledged(PartitionId(0)));
-        Some(Lines { began: ctx.now, far_machine, failovers, writes })
+        Some(Lines { began: ctx.now, far_machine, failovers, writes, primary })
     }
 
     pub(super) fn are_over(&self, now: Micros) -> bool {
@@ -56,6 +63,7 @@ impl Lines {
 
     /// Changes the lines, and judges what the cluster has done.
     pub(super) fn step(&self, world: &mut World, writers: &Writers) -> Finding {
+        let is_handed_over = busy_primary(world) != self.primary;
         let (ctx, viewleaders) = (&mut world.ctx, &world.viewleaders);
         let lasted = ctx.now - self.began;
         if lasted >= THIN_FOR {
@@ -69,9 +77,10 @@ impl Lines {
         if viewleaders.failovers() > self.failovers {
             return Err("a primary was replaced, although all nodes work and all lines move".to_owned());
         }
-        // One write is under way, and a follower may lack the one before.
-        let needed =
-            (writers.acknowledged(PartitionId(0)) - self.writes + 2) as u64 * (u64::from(ctx.plan.replication) - 1);
+        // One write is under way, and a follower may lack the one before. If the first balancing of primaries comes only now, the
+        // new primary fetches both again: it knows of neither that it is committed.
+        let writes = writers.acknowledged(PartitionId(0)) - self.writes + if is_handed_over { 4 } else { 2 };
+        let needed = writes as u64 * (u64::from(ctx.plan.replication) - 1);
         if ctx.network.thin_values() > needed {
             return Err(format!("{} values have crossed the thin lines, where {needed} do", ctx.network.thin_values()));
         }
