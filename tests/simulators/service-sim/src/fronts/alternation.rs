@@ -9,6 +9,7 @@ use crate::world::{Shared, World};
 use check::random::Random;
 use etcd_front::{Credential, Namespaces, Recipient};
 use futures::future::join_all;
+use std::convert::Infallible;
 use std::time::Duration;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -121,6 +122,16 @@ async fn fronts_that_alternate_close_revoked_connections() {
     LocalSet::new().run_until(Box::pin(run)).await;
 }
 
+/// At the first front, with hardly a pause.
+async fn put_for_ever(stage: &Stage) -> Infallible {
+    let tenant = &stage.tenants[0];
+    let client = Client::at(stage, 0, tenant, stage.valid_credentials(tenant).unwrap()).await.unwrap();
+    loop {
+        let _may_be_removed = client.put("key", "value".into(), 0).await;
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
 /// A front that has met a rival pauses for about one of its own commits. A distant command needs longer from its read to its swap.
 #[tokio::test(start_paused = true)]
 async fn a_distant_operator_gets_its_turn() {
@@ -131,14 +142,8 @@ async fn a_distant_operator_gets_its_turn() {
         machine.lock().route = Some(Route { one_way: Duration::from_millis(40), ..near });
         let namespaces = Namespaces::new(connect(&stage.world, &stage.cluster, &machine));
         let tenant = &stage.tenants[0];
-        let client = Client::at(stage, 0, tenant, stage.valid_credentials(tenant).unwrap()).await.unwrap();
-        let put_for_ever = async {
-            loop {
-                let _may_be_removed = client.put("key", "value".into(), 0).await;
-                sleep(Duration::from_millis(1)).await;
-            }
-        };
         let operate = async {
+            sleep(Duration::from_millis(200)).await;
             let (name, patience) = (&tenant.name, Duration::from_secs(3));
             let credential = Credential { id: "brief".to_owned(), user: "app".to_owned(), expires_s: u64::MAX };
             timeout(patience, namespaces.admit(name, &credential)).await.expect("it is admitted").unwrap();
@@ -153,7 +158,7 @@ async fn a_distant_operator_gets_its_turn() {
         tokio::select! {
             biased;
             () = Box::pin(operate) => {}
-            _ = put_for_ever => {}
+            never = Box::pin(put_for_ever(stage)) => match never {},
         }
     };
     LocalSet::new().run_until(Box::pin(run)).await;
@@ -163,8 +168,8 @@ async fn a_distant_operator_gets_its_turn() {
 #[tokio::test(start_paused = true)]
 async fn a_front_that_has_diverged_gets_its_turn() {
     let run = async {
-        let route = far(20);
-        let stage = &stage(&[Route { one_way: Duration::from_micros(100), ..route }, route]).await;
+        let near = far(2);
+        let stage = &stage(&[near, Route { one_way: Duration::from_millis(40), ..near }]).await;
         let tenant = &stage.tenants[0];
         let distant = Client::at(stage, 1, tenant, stage.valid_credentials(tenant).unwrap()).await.unwrap();
         distant.put("key", "kept".into(), 0).await.unwrap();
@@ -173,12 +178,16 @@ async fn a_front_that_has_diverged_gets_its_turn() {
         stage.set_cut_off(1, true);
         stage.cluster.lock().put_back(copy);
         let come_back = async {
-            sleep(10 * route.commit).await;
+            sleep(Duration::from_millis(200)).await;
             stage.set_cut_off(1, false);
-            let answer = timeout(Duration::from_secs(8), distant.range("key")).await.expect("it serves again");
+            let answer = timeout(Duration::from_secs(3), distant.range("key")).await.expect("it serves again");
             assert!(revision(answer.unwrap().header.as_ref()) > lost + 1_000_000);
         };
-        futures::join!(keep_putting(stage, &[0], 3 * route.commit), come_back);
+        tokio::select! {
+            biased;
+            () = Box::pin(come_back) => {}
+            never = Box::pin(put_for_ever(stage)) => match never {},
+        }
     };
     LocalSet::new().run_until(Box::pin(run)).await;
 }
