@@ -19,4 +19,4 @@ fi
 # Always the whole workspace: Cargo would compile all dependencies again for a part of it.
 cargo nextest run --workspace --locked "$@"
 # nextest hides the output of a test that passes.
-grep -Eo 'skipped: \S+ needs [^<]*' "${CARGO_TARGET_DIR:-target}/nextest/default/junit.xml" || true
+grep -Eo 'skipped: \S+ needs [^<]*' "${CARGO_TARGET_DIR:-target}/nextest/${NEXTEST_PROFILE:-default}/junit.xml" || true

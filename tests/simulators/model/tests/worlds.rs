@@ -5,8 +5,8 @@ use model::size::Size;
 use std::time::Duration;
 
 const THREADS: usize = 2;
-/// Far more than any of these worlds needs.
-const TIME_MAX: Duration = Duration::from_secs(600);
+/// Far more than any of these worlds needs, even with only the CPU time that other tests leave over.
+const TIME_MAX: Duration = Duration::from_secs(3_000);
 
 /// Guards against any order of events in which the replication code breaks a promise.
 #[test]

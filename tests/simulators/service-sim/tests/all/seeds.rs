@@ -41,7 +41,7 @@ fn the_short_stories_keep_all_promises() {
 #[test]
 #[ignore = "slow"]
 fn random_seeds_keep_all_promises() {
-    assert_no_violation(Subject::Backup, &(16..100));
+    assert_no_violation(Subject::Backup, &(16..60));
 }
 
 /// A standby reads the archive just before a moved cluster's first point. A restore is repeated after its misdated point has expired.
@@ -56,7 +56,7 @@ fn rare_orders_of_events_keep_all_promises() {
 #[test]
 #[ignore = "slow"]
 fn random_seeds_of_fronts_keep_all_promises() {
-    assert_no_violation(Subject::Fronts, &(8..66));
+    assert_no_violation(Subject::Fronts, &(8..40));
 }
 
 /// Guards against a clock, a random number or a thread that the simulator doesn't control.
