@@ -526,6 +526,21 @@ fn the_loss_of_one_node_fills_no_other() {
     }
 }
 
+/// P81 (repairs leave room). Guards against repairs that begin because their bytes fit, although the nodes take only whole replicas.
+#[test]
+fn repairs_do_not_wear_the_headroom_down() {
+    for percent in 70..=92 {
+        let mut cluster = Cluster::new([(0, 100); 12], 64, 3, true);
+        cluster.limit_disks(percent);
+        let before = cluster.fullest();
+        cluster.lose([2], Life::Gone);
+        cluster.settle();
+        // Each node has 16 replicas.
+        let usual_headroom = (1.0 - before * 17.0 / 16.0).min(0.2);
+        assert!(1.0 - cluster.fullest() >= 0.75 * usual_headroom, "{percent} % become {}", cluster.fullest());
+    }
+}
+
 /// P81 (repairs leave room). Guards against a repair that waits although its partition takes no writes, and against a missing replica
 /// that is not reported.
 #[test]

@@ -6,6 +6,8 @@ use super::disks::Fill;
 use super::problem::Life;
 use crate::plan::placement::PlacementStep;
 use crate::zones;
+use std::collections::BinaryHeap;
+use std::iter::repeat_n;
 
 /// Why a partition takes a step, from the most urgent reason on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -72,16 +74,23 @@ fn candidates(choice: &Choice<'_>, partition: usize) -> impl Iterator<Item = usi
     (0..sites.len()).filter(|place| sites[*place].receives() && !members.contains(place))
 }
 
+/// Counts whole replicas. Otherwise some would be left over, and would fit in the next round, whose usual headroom is smaller.
 fn do_repairs_fit<'a>(choice: &Choice<'_>, needs: impl Iterator<Item = &'a Need>) -> bool {
     let problem = choice.problem;
-    let bytes = |need: &Need| match need.reason {
-        Reason::Replica(count) => problem.bytes[need.partition].saturating_mul((problem.replicas - count) as u64),
-        Reason::Repair => problem.bytes[need.partition],
+    let copies = |need: &Need| match need.reason {
+        Reason::Replica(count) => problem.replicas - count,
+        Reason::Repair => 1,
         Reason::Zones | Reason::Departure => 0,
     };
+    let mut sizes = Vec::from_iter(needs.flat_map(|need| repeat_n(problem.bytes[need.partition], copies(need))));
+    sizes.sort_unstable();
     let receivers = (0..problem.sites.len()).filter(|place| problem.sites[*place].receives());
-    let spare = receivers.map(|place| choice.disks.spare_bytes(place, Fill::ForRepair));
-    needs.map(bytes).fold(0, u64::saturating_add) <= spare.fold(0, u64::saturating_add)
+    let mut spare = BinaryHeap::from_iter(receivers.map(|place| choice.disks.spare_bytes(place, Fill::ForRepair)));
+    sizes.into_iter().rev().all(|bytes| {
+        let rest = spare.pop().and_then(|most| most.checked_sub(bytes));
+        spare.extend(rest);
+        rest.is_some()
+    })
 }
 
 #[derive(Clone, Copy, Debug)]
