@@ -48,7 +48,8 @@ impl Lapses {
         };
         let mut lapses: Vec<(u32, NodeId)> = alive.iter().map(|node| (counted_by_most(*node), *node)).collect();
         lapses.sort_unstable();
-        let usual = lapses.get(lapses.len() / 2).map_or(0, |(count, _)| *count);
+        // Most of the others have no more than this. Of two nodes, neither is to blame.
+        let usual = lapses.get((lapses.len().max(3) - 1) / 2).map_or(0, |(count, _)| *count);
         lapses.into_iter().filter(|(count, _)| *count >= LAPSES_MIN.max(FACTOR * usual)).map(|(_, node)| node).collect()
     }
 }
@@ -75,6 +76,17 @@ mod tests {
         assert_eq!(stalled(5, &[(1, 3), (2, 3), (4, 3), (5, 3)]), [3]);
         assert!(stalled(3, &[(1, 3)]).is_empty() && stalled(2, &[(1, 2)]).is_empty());
         assert!(stalled(3, &[(1, 2), (1, 3), (2, 3)]).is_empty());
+    }
+
+    /// Guards against a second node with some lapses that hides the first one, although most of the others have none.
+    #[test]
+    fn a_node_is_compared_with_most_of_the_others() {
+        let (mut lapses, alive) = (Lapses::default(), || (1..=4).map(NodeId));
+        for (witness, node) in [[(1, 4), (2, 4)].repeat(20), [(2, 1), (4, 1)].repeat(6)].concat() {
+            lapses.report(NodeId(witness), &BTreeSet::from([NodeId(node)]));
+            lapses.report(NodeId(witness), &BTreeSet::new());
+        }
+        assert!(lapses.review(alive(), PERIOD_MS).contains(&NodeId(4)));
     }
 
     /// Guards against one long pause that counts once for each heartbeat.
