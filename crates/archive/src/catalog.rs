@@ -43,6 +43,8 @@ pub(crate) struct Unreadable {
 pub(crate) struct OwnChanges {
     /// Includes failed writes, because their objects may exist all the same.
     pub(crate) written: Listing,
+    /// Rises whenever a write begins or ends.
+    pub(crate) write_events: u64,
     pub(crate) deleted: BTreeSet<String>,
 }
 

@@ -68,8 +68,11 @@ impl Reader {
             let is_late = not_found.iter().any(|name| listed.contains_key(name));
             if !is_late && !catalog::shows_merge(&listed, &self.target.list().await?) {
                 let known = &mut *self.known.lock();
+                let write_events = known.own.write_events;
                 // Forget what this listing has settled. Entries that were added during the refresh stay for the next one.
-                known.own.written.retain(|name, _| !listed.contains_key(name) && !not_found.contains(name));
+                // A write that has ended meanwhile may have arrived just after the refresh has looked for it.
+                let has_failed = |name: &String| not_found.contains(name) && write_events == own.write_events;
+                known.own.written.retain(|name, _| !listed.contains_key(name) && !has_failed(name));
                 known.own.deleted.retain(|name| listed.contains_key(name) || !own.deleted.contains(name));
                 known.absent.retain(|name| !absent.contains(name));
                 known.history = Arc::new(History::of(&catalog, &known.damaged));
@@ -211,7 +214,11 @@ impl Reader {
 
     /// Writes a pack, and remembers it. So the next refresh finds the pack even if the listing is late.
     pub(crate) async fn write(&self, name: &str, pack: &Bytes) -> Result<(), Error> {
-        let remember = || self.known.lock().own.written.insert(name.to_owned(), pack.len() as u64);
+        let remember = || {
+            let own = &mut self.known.lock().own;
+            own.written.insert(name.to_owned(), pack.len() as u64);
+            own.write_events += 1;
+        };
         remember();
         let outcome = self.target.write(name, pack).await;
         // A refresh during the write may have looked for the pack too early, and forgotten it.

@@ -45,10 +45,11 @@ fn random_seeds_keep_all_promises() {
 }
 
 /// A standby reads the archive just before a moved cluster's first point. A restore is repeated after its misdated point has expired.
+/// A write of a pack ends during a refresh that has not found it, while listings are late.
 #[test]
 #[ignore = "slow"]
 fn rare_orders_of_events_keep_all_promises() {
-    for seed in [2_000_045, 1_000_083] {
+    for seed in [2_000_045, 1_000_083, 566] {
         assert_no_violation(Subject::Backup, &(seed..seed + 1));
     }
 }
