@@ -20,10 +20,10 @@ pub(crate) const LOSSES_MAX: u32 = 4;
 /// How often a writer that waits looks at the line.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(200);
-/// A writer is dropped after this long without a heartbeat, and later if the store is slow.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
-const _: () =
-    assert!(3 * HEARTBEAT_EVERY.as_millis() < SILENCE_MAX.as_millis(), "a late beat would cost a writer its place");
+/// A writer is dropped if another one has sent more heartbeats than this since its last. That takes a second, and longer for just as
+/// long as the store is slow.
+const MISSED_BEATS_MAX: u64 = 5;
+const LEAVING_MAX: Duration = Duration::from_secs(1);
 /// More than any namespace has fronts.
 const PLACES_MAX: usize = 256;
 /// If leaving fails this often, the others drop the writer.
@@ -59,7 +59,7 @@ impl Turn {
     /// Unlike a drop, this waits until the place is removed, so that it doesn't block the writer's own next commit.
     pub(crate) async fn leave(self) {
         drop(self.stays);
-        let _ended = timeout(SILENCE_MAX, self.task).await;
+        let _ended = timeout(LEAVING_MAX, self.task).await;
     }
 }
 
@@ -93,10 +93,9 @@ impl Waiter {
     /// Joins the line, sends a heartbeat or leaves, and drops dead writers. Returns the new line, or `None` if another
     /// writer has changed it meanwhile.
     async fn update(&mut self, stays: bool) -> Result<Option<Line>, Error> {
-        let began = Instant::now();
         let found = self.store.get(self.key.clone()).await?;
         let before = found.as_ref().map(|found| decode(&found.value)).unwrap_or_default();
-        let mut line = self.others.alive(&before, Instant::now());
+        let mut line = self.others.alive(&before);
         if !stays {
             line.retain(|(id, _)| *id != self.id);
         } else if let Some((_, count)) = line.iter_mut().find(|(id, _)| *id == self.id) {
@@ -117,11 +116,11 @@ impl Waiter {
             let value = serde_json::to_vec(&line).expect("a line has only numbers");
             self.store.put(key, value.into(), condition).await.map(|outcome| matches!(outcome, PutOutcome::Done(_)))
         };
-        self.others.slowest_update = self.others.slowest_update.max(began.elapsed());
         if !is_written? {
             return Ok(None);
         }
         self.heartbeat_at = Instant::now();
+        self.others.own_beats += 1;
         Ok(Some(line))
     }
 }
@@ -133,17 +132,17 @@ fn decode(bytes: &[u8]) -> Line {
 
 #[derive(Default)]
 struct Others {
-    /// When this writer first saw each ID with its present counter.
-    unchanged_since: BTreeMap<(u64, u64), Instant>,
-    slowest_update: Duration,
+    /// How often this writer has written the line.
+    own_beats: u64,
+    /// That number when it first saw each ID with its present counter.
+    unchanged_since: BTreeMap<(u64, u64), u64>,
 }
 
 impl Others {
-    fn alive(&mut self, line: &Line, now: Instant) -> Line {
-        let since = |place| self.unchanged_since.get(place).copied().unwrap_or(now);
+    fn alive(&mut self, line: &Line) -> Line {
+        let since = |place| self.unchanged_since.get(place).copied().unwrap_or(self.own_beats);
         self.unchanged_since = line.iter().map(|place| (*place, since(place))).collect();
-        let silence_max = SILENCE_MAX + 4 * self.slowest_update;
-        line.iter().filter(|place| now - self.unchanged_since[place] <= silence_max).copied().collect()
+        line.iter().filter(|place| self.own_beats - self.unchanged_since[place] <= MISSED_BEATS_MAX).copied().collect()
     }
 }
 
@@ -155,9 +154,10 @@ mod tests {
     #[test]
     fn only_a_writer_that_stops_counting_is_dropped() {
         let mut others = Others::default();
-        let began = Instant::now();
-        let mut alive =
-            |beats: u32| others.alive(&vec![(1, beats.into()), (2, 0)], began + HEARTBEAT_EVERY * beats).len();
+        let mut alive = |beats: u64| {
+            others.own_beats = beats;
+            others.alive(&vec![(1, beats), (2, 0)]).len()
+        };
         assert_eq!([0, 5, 6, 900].map(&mut alive), [2, 2, 1, 1]);
     }
 }
