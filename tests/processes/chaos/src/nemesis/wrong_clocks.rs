@@ -7,7 +7,9 @@ use crate::error::Error;
 use crate::recovery_probe::key_per_partition;
 use crate::workload::connect_redis;
 use check::ttls::AllClocksWrong;
+use client::Connector;
 use faults::Fault;
+use futures::future::try_join_all;
 use std::time::{Duration, Instant};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -84,12 +86,9 @@ async fn await_writes(context: &FaultContext<'_>, when: &str) -> Result<(), Erro
         let host = context.cluster.slot(node).http.ip().to_string();
         let write = || async {
             // Until the servers have noticed the right time, they may refuse this client's certificate.
-            let (view, mut writes) = (leaders.view().await.map_err(|error| error.to_string())?, redis::pipe());
-            for key in key_per_partition(&view, "clock-") {
-                writes.cmd("SET").arg(key).arg("probe").arg("EX").arg(60).ignore();
-            }
-            let mut connection = connect_redis(&leaders.connector(), &host).await.ok_or("no connection")?;
-            writes.exec_async(&mut connection).await.map_err(|error| error.to_string())
+            let (view, connector) = (leaders.view().await.map_err(|error| error.to_string())?, leaders.connector());
+            // P92 (pipelines): on one connection, each write would wait for the one before, and all would share one timeout.
+            try_join_all(key_per_partition(&view, "clock-").into_iter().map(|key| set(&connector, &host, key))).await
         };
         while let Err(why) = write().await {
             context.cluster.check_processes()?;
@@ -103,4 +102,10 @@ async fn await_writes(context: &FaultContext<'_>, when: &str) -> Result<(), Erro
         }
     }
     Ok(())
+}
+
+async fn set(connector: &Connector, host: &str, key: String) -> Result<(), String> {
+    let mut connection = connect_redis(connector, host).await.ok_or("no connection")?;
+    let mut write = redis::cmd("SET");
+    write.arg(key).arg("probe").arg("EX").arg(60).exec_async(&mut connection).await.map_err(|error| error.to_string())
 }
