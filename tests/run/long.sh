@@ -101,8 +101,10 @@ for suite in "${suites[@]}"; do
         power) # 150 power cuts under load, with both engines
             tester dht-chaos run --rapid --rounds 50 --faults power-one,power-majority,power-all \
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;
-        chaos) # real processes, ten minutes of faults, and four with delay between zones
-            tester dht-chaos run --minutes 10
+        chaos) # real processes, ten minutes of faults for each half of the workloads, and four for all with delay between zones
+            # All workloads at once saturate two slow cores. Each write then takes over 100 ms, and one at an etcd front may need thirty.
+            tester dht-chaos run --minutes 10 --workloads etcd,registers,counters,sets,locks,watches,bulk
+            tester dht-chaos run --minutes 10 --workloads lists,bank,redis,appends,ttls,http,backup,bulk
             tester dht-chaos run --minutes 4 --zones 3 --zone-delay 6 --floor 10 ;;
         zones) # real processes in three zones, which die while groups merge and split; needs root
             # Two cores can't run 15 servers with the usual load, or with proxies: those would delay all messages by half a second.
