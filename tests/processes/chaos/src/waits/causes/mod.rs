@@ -208,23 +208,28 @@ impl Moment<'_> {
             }
         }
         let own = self.of_head("a primary", *replicas.first()?, replicas);
-        if prior.is_empty() && !self.has_lost_its_term(partition) {
+        let is_reached = |leader: usize| has_majority(now, replicas, |replica| now.reaches(replica, leader));
+        let is_cut_off = self.possible_leaders().next().is_some() && !self.possible_leaders().any(is_reached);
+        let mut since = self.wait_began.checked_sub(LEAD_TIME).unwrap_or(self.wait_began);
+        if is_cut_off {
+            // A term that was given out during this cut can't begin before its end.
+            since = since.min(facts.conditions.during(self.time, self.time).first()?.0);
+        }
+        if prior.is_empty() && !self.has_lost_its_term(partition, since) {
             return own;
         }
         let needed = |what: String| format!("a partition needed a new term, but {what}");
         let of_viewleaders = self.of_viewleaders().map(|it| Obstacle { what: needed(it.what), ..it });
-        let is_reached = |leader: usize| has_majority(now, replicas, |replica| now.reaches(replica, leader));
-        if self.possible_leaders().next().is_some() && !self.possible_leaders().any(is_reached) {
+        if is_cut_off {
             let troubles = facts.troubles(now, replicas);
             return Some(Obstacle::lasting(needed(format!("most replicas could not reach a leader: {troubles}"))));
         }
         own.into_iter().chain(of_viewleaders).max_by_key(|obstacle| obstacle.explains_max)
     }
 
-    /// Whether the partition's primary was replaced, or could not work, at some time since the wait began. Otherwise
-    /// the partition must serve without the viewleaders.
-    fn has_lost_its_term(&self, partition: usize) -> bool {
-        let since = self.wait_began.checked_sub(LEAD_TIME).unwrap_or(self.wait_began);
+    /// Whether the partition's primary was replaced, or could not work, at some time since then. Otherwise the partition must
+    /// serve without the viewleaders.
+    fn has_lost_its_term(&self, partition: usize, since: Instant) -> bool {
         let placements = self.facts.placements.during(since, self.time);
         let mut placements = placements.iter().filter_map(|(_, placements)| placements.get(partition));
         let Some(Placement { term, replicas, .. }) = placements.next() else { return false };

@@ -202,6 +202,22 @@ fn a_missing_majority_explains_a_wait_while_it_lasts() {
     assert!(split.contains("most replicas could not reach a leader") && without_ms == 1_000, "{split}");
 }
 
+/// Guards against blaming a request that begins late in a cut, and against excusing it if its partition has kept its term.
+#[test]
+fn a_term_that_cannot_begin_explains_later_waits_too() {
+    for (term, without_ms) in [(Term(3), 1_000), (Term(2), 3_000)] {
+        let zero = Instant::now();
+        let after = |ms| zero + Duration::from_millis(ms);
+        let mut facts = facts(zero, |now| cut(now, "s1 s2", "s3 s4 s5 s6 v1 v2 v3"));
+        let mut placements = facts.placements.last().unwrap().clone();
+        placements[0].term = term;
+        facts.placements.note(after(500), placements);
+        let subject = Subject::Partition(PartitionId(0), "key".to_owned());
+        let (_, without) = explain(&facts, &LongWait { subject, began: after(2_000), ended: after(5_000) });
+        assert_eq!(without.as_millis(), without_ms, "{term:?}");
+    }
+}
+
 /// Guards against a small delay that excuses a long wait.
 #[test]
 fn slow_disks_explain_the_time_of_ten_writes() {
