@@ -210,11 +210,11 @@ impl Bench {
         answered.await.unwrap();
     }
 
-    /// A backup makes writes wait, or lets them continue.
-    pub(super) async fn hold_writes(&self, release: bool) {
+    /// A backup makes writes wait, or lets them continue. Returns whether they have waited so far.
+    pub(super) async fn hold_writes(&self, release: bool) -> bool {
         let (answer, answered) = oneshot::channel();
         self.shard.send(ShardInput::HoldWrites { hold: 1, release, answer }).await;
-        answered.await.unwrap();
+        answered.await.unwrap().held_since
     }
 
     /// The requests are numbered from 0 on.

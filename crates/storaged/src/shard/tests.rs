@@ -344,10 +344,8 @@ async fn the_store_gets_changes_while_only_the_log_has_no_room() {
     assert!(tokio::time::timeout(Duration::from_secs(10), bench.apply_committed()).await.is_ok());
 }
 
-/// Guards against transaction messages that are lost between partitions of one node.
-#[tokio::test]
-async fn a_transaction_spans_partitions_of_one_shard() {
-    let bench = Bench::serving().await;
+/// Writes these two keys, in the partitions 0 and 2.
+fn spanning_transaction() -> (ClientRequest, String, String) {
     let count = PartitionCount::new(4).unwrap();
     let key_of = |wanted| {
         let mut keys = (0..).map(|number| format!("k{number}"));
@@ -366,7 +364,13 @@ async fn a_transaction_spans_partitions_of_one_shard() {
         id,
         Stamp(Environment::default().wall_clock_ms()),
     );
-    let request = ClientRequest::new(PartitionId(0), operation, FAR);
+    (ClientRequest::new(PartitionId(0), operation, FAR), home, other)
+}
+
+/// Guards against transaction messages that are lost between partitions of one node.
+#[tokio::test]
+async fn a_transaction_spans_partitions_of_one_shard() {
+    let (bench, (request, home, other)) = (Bench::serving().await, spanning_transaction());
     let Answer::Transacted { outcome: done, .. } = bench.ask(request).await else { panic!("it is done") };
     assert!(done.succeeded && done.results.len() == 2);
     for (partition, key) in [(0, &home), (2, &other)] {
@@ -441,4 +445,29 @@ async fn a_write_whose_deadline_passes_during_a_backup_does_nothing() {
     bench.hold_writes(true).await;
     assert_eq!(bench.answers().await[0], Answer::Error(ErrorCode::DeadlineExceeded));
     assert!(matches!(bench.ask(get(0, "key")).await, Answer::NotFound));
+}
+
+/// P41 (continuous backup). Guards against a backup that stops all writes again and again during an outage, and against one that
+/// gets no point afterwards.
+#[tokio::test]
+async fn a_backup_holds_no_writes_while_a_transaction_is_stuck() {
+    let bench = Bench::serving().await;
+    let until_holding_is = async |wanted: bool| {
+        let tries = async {
+            while (bench.hold_writes(false).await, bench.hold_writes(true).await).1 != wanted {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        assert!(tokio::time::timeout(Duration::from_secs(30), tries).await.is_ok(), "holding is never {wanted}");
+    };
+    bench.log.let_through(false);
+    bench.send(vec![spanning_transaction().0]).await;
+    // The vote becomes durable, and the decision doesn't.
+    bench.log.held().await(SegmentNumber(1));
+    until_holding_is(false).await;
+
+    bench.log.let_through(true);
+    let waiting = std::mem::take(&mut bench.log.held.lock().unwrap().waiting);
+    waiting.into_iter().for_each(|done| done(SegmentNumber(1)));
+    until_holding_is(true).await;
 }

@@ -20,6 +20,9 @@ use std::cell::Cell;
 use types::{ErrorCode, PartitionId, ProtocolLevel, Stamp};
 use wire::requests::{ClientOperation, LogOutcome};
 
+/// P41 (continuous backup): no backup holds writes while a transaction has lasted this long.
+const STUCK_TICKS: u32 = 100;
+
 impl Shard {
     /// Admits the requests whose wait is over.
     pub(super) fn continue_waiting_requests(&mut self) {
@@ -61,7 +64,7 @@ impl Shard {
             Some(HeldPartition { partition, term, through: offset.serves_through(replica)?, in_transaction })
         });
         let reply = HeldWrites { held_since, partitions: partitions.collect() };
-        let begins = !release && !held_since && !self.requests.is_stopping();
+        let begins = !release && !held_since && !self.requests.is_stopping() && !self.has_stuck_transaction();
         if begins || release && held_since {
             // If another backup has held the writes, that backup finds out with its next call, and begins again.
             self.requests.waiting.hold_for(None, self.now);
@@ -69,6 +72,10 @@ impl Shard {
             self.requests.waiting.hold_for(begins.then_some(backup), self.now);
         }
         reply
+    }
+
+    fn has_stuck_transaction(&self) -> bool {
+        self.replicas.iter().flat_map(|hosted| hosted.replica.in_doubt()).any(|doubt| doubt.ticks >= STUCK_TICKS)
     }
 
     fn pass_to_replica(
