@@ -54,8 +54,9 @@ pub(crate) struct RetriedRequest<'a> {
     /// An attempt may have taken effect, but its answer was lost (P29, honest outcomes).
     may_have_happened: bool,
     attempts: u32,
-    /// How many attempts got no answer in time.
+    /// How many attempts got no answer in time while `primary` was the primary.
     timeouts: u32,
+    primary: Option<NodeId>,
     target: Target,
     /// The node of the latest attempt, and the epoch of the view that chose it.
     sent_to: Option<(NodeId, Epoch)>,
@@ -112,6 +113,7 @@ impl<'a> RetriedRequest<'a> {
             may_have_happened: false,
             attempts: 0,
             timeouts: 0,
+            primary: None,
             target: Target::Primary,
             sent_to: None,
             backoff: BACKOFF,
@@ -163,7 +165,6 @@ impl<'a> RetriedRequest<'a> {
 
     /// Sends the next attempt. Returns `None` if the view knows no node for it.
     fn send(&mut self, now: Instant) -> Option<Attempt> {
-        let patience = self.patience();
         // The stream enforces a fixed deadline. `wait_for` enforces one that may move.
         let deadline = if self.limit.may_move() { now + TIMEOUT_MAX } else { self.deadline() };
         let remaining_ms = self.end_of_attempts().duration_since(now).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
@@ -175,6 +176,11 @@ impl<'a> RetriedRequest<'a> {
         // the partition has moved.
         let routes = self.views.routes();
         let to_primary = routes.primary(self.partition)?;
+        // The silence of the last primary says nothing about this one.
+        if self.primary.replace(to_primary.0) != Some(to_primary.0) {
+            self.timeouts = 0;
+        }
+        let patience = self.patience();
         let (node, stream) = match self.target {
             Target::Primary | Target::NearFollower(_) => {
                 let may_detour = self.operation.changes() && !(self.timeouts > 0 || self.may_have_happened);
@@ -273,7 +279,10 @@ impl<'a> RetriedRequest<'a> {
                 if self.target == Target::NearFollower(NodeId(response.node)) {
                     self.rest_near_follower();
                 }
-                let (code, hint) = (ErrorCode::from_number(error.code), NodeId(response.primary_hint));
+                // A node whose view is older than ours would name a deposed primary, which may never answer.
+                let is_behind = Epoch(response.epoch) < self.views.routes().view.epoch;
+                let hint = Some(NodeId(response.primary_hint)).filter(|hint| *hint != NodeId(0) && !is_behind);
+                let code = ErrorCode::from_number(error.code);
                 return self.handle_error(code, error.message, hint, response.server_time_ms);
             }
             result => Answer::from_wire(result, &self.operation, NodeId(response.node)),
@@ -305,7 +314,13 @@ impl<'a> RetriedRequest<'a> {
         self.may_have_happened |= self.operation.changes();
     }
 
-    fn handle_error(&mut self, code: ErrorCode, message: String, hint: NodeId, server_ms: u64) -> Result<Next, Error> {
+    fn handle_error(
+        &mut self,
+        code: ErrorCode,
+        message: String,
+        hint: Option<NodeId>,
+        server_ms: u64,
+    ) -> Result<Next, Error> {
         let next = match code {
             ErrorCode::StampTooOld if !self.may_have_happened => {
                 // No attempt has taken effect, so the request may start over with a new timestamp.
@@ -335,13 +350,11 @@ impl<'a> RetriedRequest<'a> {
     }
 
     /// Follows the node's hint, but never two hints in a row: two nodes may name each other.
-    fn handle_not_primary(&mut self, hint: NodeId) -> Next {
+    fn handle_not_primary(&mut self, hint: Option<NodeId>) -> Next {
         self.views.request_refresh();
-        let names_another_node = hint != NodeId(0) && self.sent_to.is_none_or(|(node, _)| node != hint);
+        let another_node = hint.filter(|hint| self.sent_to.is_none_or(|(node, _)| node != *hint));
         let has_followed_hint = matches!(self.target, Target::Hinted(_));
-        if !names_another_node || has_followed_hint {
-            return self.retry_at_primary();
-        }
+        let Some(hint) = another_node.filter(|_| !has_followed_hint) else { return self.retry_at_primary() };
         self.target = Target::Hinted(hint);
         Next::RetryNow
     }

@@ -190,12 +190,50 @@ async fn requests_go_around_a_primary_that_does_not_answer() {
     assert_eq!(id_of(&hung.requests()[0]), id_of(&forwards.requests()[0]));
 }
 
+/// The refusal of a node whose view has the epoch 1.
+fn names_node_2() -> Act {
+    Act::Answer(v1::Response { primary_hint: 2, epoch: 1, ..refusal(ErrorCode::NotPrimary) })
+}
+
+/// Guards against a new primary that sends the client back to the old one, because it doesn't have the view yet.
+#[tokio::test]
+async fn the_client_ignores_a_hint_from_an_older_view() {
+    let deposed = storage_node(1, |_| Act::Silence);
+    // On a busy machine, an attempt may time out and take a detour. So one put without it is enough.
+    for _ in 0..20 {
+        let fresh = storage_node(1, in_turn(vec![names_node_2, || written(1)]));
+        let (views, _) = watch::channel(view(2, &[(1, fresh.address()), (2, deposed.address())]));
+        let (client, _leader) = client(&views, LONG).await;
+        let before = deposed.requests().len();
+        client.put("k", "v", Condition::None).await.unwrap();
+        if deposed.requests().len() == before {
+            return;
+        }
+    }
+    panic!("each put went to the deposed primary");
+}
+
+/// Guards against a request that waits for a new primary as long as it has learned to wait for the old one.
+#[tokio::test]
+async fn a_new_primary_gets_the_patience_of_a_first_attempt() {
+    let mut hung = storage_node(1, |_| Act::Silence);
+    let fresh = storage_node(2, in_turn(vec![|| Act::Silence, || written(1)]));
+    let (views, _) = watch::channel(view(1, &[(1, hung.address())]));
+    let (client, _leader) = client(&views, LONG).await;
+    let waiting = tokio::spawn(async move { client.put("k", "v", Condition::None).await });
+    // The fifth attempt waits 4.8 s.
+    for _ in 0..5 {
+        hung.arrivals.recv().await.unwrap();
+    }
+    views.send_replace(view(2, &[(2, fresh.address())]));
+    tokio::time::timeout(Duration::from_millis(4500), waiting).await.expect("it tries again").unwrap().unwrap();
+}
+
 /// Guards against a client that ignores which node a deposed primary names.
 #[tokio::test]
 async fn the_client_follows_the_hint_of_a_deposed_primary() {
     let fresh = storage_node(1, |_| written(1));
-    let hint = |_: &v1::Request| Act::Answer(v1::Response { primary_hint: 2, ..refusal(ErrorCode::NotPrimary) });
-    let old = storage_node(1, hint);
+    let old = storage_node(1, |_| names_node_2());
     let (views, _) = watch::channel(view(1, &[(1, old.address()), (2, fresh.address())]));
     let (client, _leader) = client(&views, LONG).await;
     client.put("k", "v", Condition::None).await.unwrap();
