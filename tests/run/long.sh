@@ -101,11 +101,11 @@ for suite in "${suites[@]}"; do
         power) # 150 power cuts under load, with both engines
             tester dht-chaos run --rapid --rounds 50 --faults power-one,power-majority,power-all \
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;
-        chaos) # real processes, ten minutes of faults for each half of the workloads, and four for all with delay between zones
+        chaos) # real processes, four minutes of faults for all workloads with delay between zones, and ten for each half of them
+            tester dht-chaos run --minutes 4 --zones 3 --zone-delay 6 --floor 10
             # All workloads at once saturate two slow cores. Each write then takes over 100 ms, and one at an etcd front may need thirty.
-            tester dht-chaos run --minutes 10 --workloads etcd,registers,counters,sets,locks,watches,bulk
             tester dht-chaos run --minutes 10 --workloads lists,bank,redis,appends,ttls,http,backup,bulk
-            tester dht-chaos run --minutes 4 --zones 3 --zone-delay 6 --floor 10 ;;
+            tester dht-chaos run --minutes 10 --workloads etcd,registers,counters,sets,locks,watches,bulk ;;
         zones) # real processes in three zones, which die while groups merge and split; needs root
             # Two cores can't run 15 servers with the usual load, or with proxies: those would delay all messages by half a second.
             tester dht-chaos run --minutes 5 --netns --nodes 12 --zones 3 --partitions 32 --clients 1 \
