@@ -8,6 +8,7 @@ pub(super) mod state;
 use super::pending_requests::{PendingRequest, ReadKeys};
 use super::waiting_room::{Parked, Reason, WaitConditions};
 use super::worker::{BURST_BYTES_MAX, Shard, ShardContext};
+use crate::basics::clock::TICK_MS;
 use crate::messaging::client_request::ClientRequest;
 use crate::messaging::codec::answers::REUSED_ID;
 use crate::messaging::reply_to::{ReplyTo, refusal};
@@ -19,9 +20,10 @@ use replcore::{Answer, Event, Proposal, RequestDigest, RequestHandle, RoleSummar
 use std::cell::Cell;
 use types::{ErrorCode, PartitionId, ProtocolLevel, Stamp};
 use wire::requests::{ClientOperation, LogOutcome};
+use wire::timing::HOLD_MAX_MS;
 
-/// P41 (continuous backup): no backup holds writes while a transaction has lasted this long.
-const STUCK_TICKS: u32 = 100;
+/// P41 (continuous backup): no backup holds writes while a transaction has lasted as long as a hold may.
+const STUCK_TICKS: u32 = (HOLD_MAX_MS / TICK_MS) as u32;
 
 impl Shard {
     /// Admits the requests whose wait is over.
