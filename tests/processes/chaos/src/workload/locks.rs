@@ -179,7 +179,7 @@ impl LocksWorkload {
         let key = guarded(&guard.name, key);
         let token = guard.token;
         let fence = Fence::new(guard.name.clone(), token);
-        let put = worker.client.put_fenced(key.clone(), token.0.to_string(), Condition::None, Some(fence));
+        let put = Box::pin(worker.client.put_fenced(key.clone(), token.0.to_string(), Condition::None, Some(fence)));
         let needs = Needs { viewleaders: true, ..worker.needs(&[&key]) };
         let written = timed(worker, needs, async {
             match put.await {
