@@ -52,7 +52,8 @@ fn a_distant_holder_finds_a_relay_before_its_lease_ends() {
 #[test]
 #[ignore = "slow: seconds of CPU time"]
 fn watches_that_load_through_an_outage_catch_up_before_they_are_current() {
-    (0..3).for_each(|seed| holds(Story::Outage, seed, "events"));
+    // Only two seeds in five show a watch that calls itself current too early.
+    (0..12).for_each(|seed| holds(Story::Outage, seed, "events"));
 }
 
 #[test]
