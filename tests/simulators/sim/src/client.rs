@@ -337,9 +337,12 @@ impl Client {
     }
 
     fn hear(&mut self, ctx: &mut Context, number: u64, attempt: u32, answer: Answer) {
-        let Some(open) = self.open.as_mut().filter(|open| open.number == number) else { return };
-        // P71 (settled retries).
+        // P71 (settled retries). The history shows a false promise only in the rare case that an earlier attempt arrives later.
         let settles_all_attempts = matches!(answer, Answer::Transacted { is_logged: true, .. });
+        if settles_all_attempts && !ctx.invariants.was_done(self.request(number)) {
+            return ctx.invariants.violated("retry", format!("request {number} is called logged, but no log has it"));
+        }
+        let Some(open) = self.open.as_mut().filter(|open| open.number == number) else { return };
         let response = match answer {
             Answer::Written { outcome, .. } => Response::Written(outcome),
             Answer::Found(record) => Response::Found(record),
