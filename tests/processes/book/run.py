@@ -47,6 +47,8 @@ PAGE_MAX_S = 1800
 def follow(page):
     """Runs inside the page's namespaces."""
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    # Otherwise, the page's playground would avoid the ports of those in other networks.
+    subprocess.run("mount --mkdir --types tmpfs ports /tmp/ringleader-ports".split(), check=True)
     reader = Reader(page)
     try:
         PAGES[page](reader)
