@@ -4,7 +4,7 @@
 //! [`foreign_servers`](crate::foreign_servers) has one more.
 
 /// How a primary explains that a request or its answer is too large.
-pub const BREAKS_A_LIMIT: &str = "the request breaks a limit: 8 MiB may be read or written at once, 64 KiB read by a transaction that writes, and a large hash opened 1024 times; split it";
+pub const BREAKS_A_LIMIT: &str = "the request breaks a limit: 8 MiB may be read or written at once, 64 KiB read by a transaction that writes, 128 MiB of values examined, and a large hash opened 1024 times; split it";
 /// The answer of an encrypted gRPC port to a plain connection.
 pub const ENCRYPTED_GRPC_PORT: &str = "this port is encrypted; give your token, or a certificate with --identity-dir";
 

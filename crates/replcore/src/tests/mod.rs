@@ -7,6 +7,7 @@ mod drafts;
 mod glances;
 mod hashes;
 mod hostile_messages;
+mod large_values;
 mod limits;
 mod range_snapshots;
 pub(crate) mod single_replica;

@@ -7,16 +7,15 @@ use crate::primary::key_expiry;
 use crate::state::{State, StateDamaged};
 use crate::transaction_message::PartResult;
 use bytes::Bytes;
-use std::collections::BTreeMap;
 use types::limits::{
     HASH_FIELDS_MAX, SMALL_TRANSACTION_STEPS_MAX, TRANSACTION_READ_BYTES_MAX, TRANSACTION_WRITE_BYTES_MAX,
 };
 use types::{
-    Change, Condition, Edit, EditError, Excerpt, HashEdit, ListedRange, OnFailure, OperationResult, RecordKey, Seq,
-    TransactionOperation, TransactionOutcome, TransactionPart, hash,
+    Change, Condition, Edit, EditError, Excerpt, HashEdit, ListedRange, OnFailure, OperationResult, Record, RecordKey,
+    Seq, TransactionOperation, TransactionOutcome, TransactionPart, hash,
 };
 
-/// The present values of a part's keys are all in memory while it is evaluated.
+/// Bounds the time for which a branch keeps its shard busy with reading values.
 const LOADED_BYTES_MAX: usize = 128 << 20;
 /// Bounds the time for which a branch keeps its shard busy with hashes.
 const DECODED_FIELDS_MAX: usize = SMALL_TRANSACTION_STEPS_MAX * HASH_FIELDS_MAX;
@@ -76,80 +75,146 @@ pub(super) fn evaluate(
     state: &dyn State,
     part: &TransactionPart,
 ) -> Result<Option<EvaluatedPart>, StateDamaged> {
-    let mut seen = Seq(0);
-    let mut before: BTreeMap<&Bytes, KeyState> = BTreeMap::new();
-    let (mut loaded_bytes, mut key_bytes) = (0, 0);
+    let (mut seen, mut key_bytes) = (Seq(0), 0);
     for key in part.keys().into_keys() {
-        let (record, seq) = data.newest(&RecordKey::user(key.clone()), state)?;
         key_bytes += key.len();
-        loaded_bytes += record.as_ref().map_or(0, |record| record.value.len());
-        if loaded_bytes > LOADED_BYTES_MAX {
-            return Ok(None);
-        }
-        seen = seen.max(seq);
-        before.insert(key, KeyState { record, lifetime: None });
+        seen = data.overlay.newest(&RecordKey::user(key.clone())).map_or(seen, |version| seen.max(version.seq));
     }
-    // Other operations need no lifetimes.
-    for (_, operation) in part.then.iter().chain(&part.otherwise) {
-        if let TransactionOperation::Edit { key, .. } | TransactionOperation::Inspect { key, .. } = operation
-            && let Some(KeyState { record: Some(record), lifetime: lifetime @ None }) = before.get_mut(key)
-        {
-            *lifetime = key_expiry::lifetime(data, state, key, record.seq)?;
-        }
-    }
-    let record = |key: &Bytes| before.get(key).and_then(|key| key.record.as_ref());
-    let holds = part.conditions.iter().all(|(key, condition)| holds(condition, record(key)));
-    let Some((then, then_changes)) = branch(&before, if holds { &part.then } else { &[] }) else { return Ok(None) };
-    let Some((otherwise, otherwise_changes)) = branch(&before, &part.otherwise) else { return Ok(None) };
+    let holds = all_hold(data, state, &part.conditions)?;
+    let Some(then) = branch(data, state, if holds { &part.then } else { &[] })? else { return Ok(None) };
+    let Some(otherwise) = branch(data, state, &part.otherwise)? else { return Ok(None) };
+    let staged_bytes = key_bytes + then.written_bytes + otherwise.written_bytes;
+    let ((then, then_changes), (otherwise, otherwise_changes)) = (then.in_order(), otherwise.in_order());
     let result = PartResult { holds, then, otherwise };
-    let bytes = |change: &Change| change.key.name.len() + change.value.as_ref().map_or(0, Bytes::len);
-    let staged_bytes = key_bytes + then_changes.iter().chain(&otherwise_changes).map(bytes).sum::<usize>();
     let fits = result.read_bytes() <= TRANSACTION_READ_BYTES_MAX && staged_bytes <= TRANSACTION_WRITE_BYTES_MAX;
     Ok(fits.then_some(EvaluatedPart { result, then: then_changes, otherwise: otherwise_changes, seen }))
 }
 
-/// The results of a branch's operations, and what they change.
-type Branch = (Vec<(u32, OperationResult)>, Vec<Change>);
-
-/// Returns `None` as soon as the branch takes too much memory or time.
-fn branch(before: &BTreeMap<&Bytes, KeyState>, operations: &[(u32, TransactionOperation)]) -> Option<Branch> {
-    if operations.is_empty() {
-        return Some(Branch::default());
-    }
-    let mut keys = before.clone();
-    let (mut results, mut written) = (Vec::with_capacity(operations.len()), Vec::new());
-    let (mut readable, mut growth, mut decodable) = (TRANSACTION_READ_BYTES_MAX, LOADED_BYTES_MAX, DECODED_FIELDS_MAX);
-    // A series of edits to one hash, or a single operation.
-    for series in operations.chunk_by(|a, b| hash_edit(a).and(hash_edit(b)).is_some() && a.1.key() == b.1.key()) {
-        let (index, operation) = &series[0];
-        let key = keys.get_mut(operation.key())?;
-        decodable = decodable.checked_sub(fields_decoded(operation, key))?;
-        growth += key.length();
-        if series.len() == 1 {
-            results.push((*index, carry_out(operation, key, before.get(operation.key())?)));
-        } else {
-            let edits: Vec<_> = series.iter().filter_map(hash_edit).collect();
-            results.extend(series.iter().map(|(index, _)| *index).zip(key.edit_hash(&edits)));
-        }
-        growth = growth.checked_sub(key.length())?;
-        for (_, result) in &results[results.len() - series.len()..] {
-            readable = readable.checked_sub(result.value_bytes())?;
-            written.extend(result.has_changed().then_some(operation.key()));
+fn all_hold(data: &PartitionData, state: &dyn State, conditions: &[(Bytes, Condition)]) -> Result<bool, StateDamaged> {
+    for (key, condition) in conditions {
+        if !holds(condition, newest(data, state, key, matches!(condition, Condition::Value(_)))?.as_ref()) {
+            return Ok(false);
         }
     }
-    let mut changes = Vec::with_capacity(written.len());
-    for key in written {
-        let Some(KeyState { record, lifetime }) = keys.remove(key) else { continue };
-        let existed = before.get(key).is_some_and(|key| key.record.is_some());
-        if record.is_some() || existed {
-            changes.push(Change { key: RecordKey::user(key.clone()), value: record.map(|record| record.value) });
-        }
-        changes.extend(lifetime.map(|lifetime| key_expiry::hidden_change(key, lifetime)));
-    }
-    Some((results, changes))
+    Ok(true)
 }
 
-fn hash_edit((_, operation): &(u32, TransactionOperation)) -> Option<&HashEdit> {
+/// The key's record. Its value is empty unless it is asked for.
+fn newest(
+    data: &PartitionData,
+    state: &dyn State,
+    key: &Bytes,
+    with_value: bool,
+) -> Result<Option<Record>, StateDamaged> {
+    let key = RecordKey::user(key.clone());
+    Ok(match with_value {
+        true => data.newest(&key, state)?.0,
+        false => data.newest_version(&key, state)?.0.map(|seq| Record { seq, value: Bytes::new() }),
+    })
+}
+
+/// Whether the operation neither looks at the present value nor keeps it.
+fn is_blind(operation: &TransactionOperation) -> bool {
+    match operation {
+        TransactionOperation::Put { .. } | TransactionOperation::Delete { .. } => true,
+        TransactionOperation::Edit { condition, edit, .. } => {
+            matches!(edit, Edit::Set { .. } | Edit::Delete) && !matches!(condition, Condition::Value(_))
+        }
+        TransactionOperation::Get { .. } | TransactionOperation::Inspect { .. } => false,
+    }
+}
+
+/// An operation and its place in the whole branch.
+type Step = (u32, TransactionOperation);
+
+/// Goes key by key, because the present values may not fit into memory together. `None` if it takes too much memory or time.
+fn branch(data: &PartitionData, state: &dyn State, steps: &[Step]) -> Result<Option<Branch>, StateDamaged> {
+    let mut by_key: Vec<&Step> = steps.iter().collect();
+    by_key.sort_by_key(|(_, operation)| operation.key());
+    let mut branch = Branch { results: Vec::with_capacity(steps.len()), ..Branch::default() };
+    for steps in by_key.chunk_by(|a, b| a.1.key() == b.1.key()) {
+        let (key, operations) = (steps[0].1.key(), || steps.iter().map(|(_, operation)| operation));
+        let record = newest(data, state, key, !operations().all(is_blind))?;
+        let needs_lifetime = operations()
+            .any(|it| matches!(it, TransactionOperation::Edit { .. } | TransactionOperation::Inspect { .. }));
+        let lifetime = match &record {
+            Some(record) if needs_lifetime => key_expiry::lifetime(data, state, key, record.seq)?,
+            _ => None,
+        };
+        if !branch.add_key(key, &KeyState { record, lifetime }, steps) {
+            return Ok(None);
+        }
+    }
+    Ok(Some(branch))
+}
+
+/// The results and changes of a branch so far, each with the place of its step, and what they have cost.
+#[derive(Default)]
+struct Branch {
+    results: Vec<(u32, OperationResult)>,
+    changes: Vec<(u32, Change)>,
+    loaded_bytes: usize,
+    decoded_fields: usize,
+    read_bytes: usize,
+    written_bytes: usize,
+}
+
+impl Branch {
+    /// Carries out all steps of one key. Returns false as soon as the branch breaks a limit.
+    fn add_key(&mut self, name: &Bytes, before: &KeyState, steps: &[&Step]) -> bool {
+        self.loaded_bytes += before.length();
+        let (mut key, mut first_change) = (before.clone(), None);
+        // A series of edits to a hash, or a single operation.
+        for series in steps.chunk_by(|a, b| hash_edit(a).and(hash_edit(b)).is_some()) {
+            let (index, operation) = series[0];
+            self.decoded_fields += fields_decoded(operation, &key);
+            if !self.fits() {
+                return false;
+            }
+            if series.len() == 1 {
+                self.results.push((*index, carry_out(operation, &mut key, before)));
+            } else {
+                let edits: Vec<_> = series.iter().filter_map(|step| hash_edit(step)).collect();
+                self.results.extend(series.iter().map(|(index, _)| *index).zip(key.edit_hash(&edits)));
+            }
+            for (index, result) in &self.results[self.results.len() - series.len()..] {
+                self.read_bytes += result.value_bytes();
+                first_change = first_change.or(result.has_changed().then_some(*index));
+            }
+        }
+        if let Some(index) = first_change {
+            if key.record.is_some() || before.record.is_some() {
+                let value = key.record.map(|record| record.value);
+                self.add_change(index, Change { key: RecordKey::user(name.clone()), value });
+            }
+            if let Some(lifetime) = key.lifetime {
+                self.add_change(index, key_expiry::hidden_change(name, lifetime));
+            }
+        }
+        self.fits()
+    }
+
+    fn add_change(&mut self, index: u32, change: Change) {
+        self.written_bytes += change.key.name.len() + change.value.as_ref().map_or(0, Bytes::len);
+        self.changes.push((index, change));
+    }
+
+    fn fits(&self) -> bool {
+        self.loaded_bytes <= LOADED_BYTES_MAX
+            && self.decoded_fields <= DECODED_FIELDS_MAX
+            && self.read_bytes <= TRANSACTION_READ_BYTES_MAX
+            && self.written_bytes <= TRANSACTION_WRITE_BYTES_MAX
+    }
+
+    /// The results and the changes, in the order of the steps.
+    fn in_order(mut self) -> (Vec<(u32, OperationResult)>, Vec<Change>) {
+        self.results.sort_by_key(|(index, _)| *index);
+        self.changes.sort_by_key(|(index, _)| *index);
+        (self.results, self.changes.into_iter().map(|(_, change)| change).collect())
+    }
+}
+
+fn hash_edit((_, operation): &Step) -> Option<&HashEdit> {
     match operation {
         TransactionOperation::Edit { condition: Condition::None, edit: Edit::Hash(edit), .. } => Some(edit),
         _ => None,

@@ -8,7 +8,7 @@ use e2e::{Playground, Process, Role};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use types::{Condition, Seq};
+use types::{Condition, Excerpt, OperationResult, Seq, Transaction, TransactionOperation};
 
 const BUDGET: &str = "32MiB";
 /// The log and the history of this load take more, if nothing limits them. A debug build needs more than its budget.
@@ -27,6 +27,35 @@ async fn a_busy_node_keeps_its_memory_budget() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1", "--memory", BUDGET], &[])?;
     let result = write_much(&playground).await;
     result.with_context(|| playground.log_tails())
+}
+
+/// Guards against a primary that loads the values of all keys of a transaction.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_transaction_can_examine_and_delete_more_than_fits_into_memory() -> Result<()> {
+    let playground = Playground::start(&["--leaders", "1", "--storage", "1", "--memory", BUDGET], &[])?;
+    let client = Client::connect(&playground.leaders()?, Options::default()).await?;
+    let keys: Vec<Bytes> = (0..140).map(|number| format!("{{large}}{number}").into()).collect();
+    for key in &keys {
+        client.put(key.clone(), vec![7; 1 << 20], Condition::None).await?;
+    }
+    let inspect = |key: &Bytes| TransactionOperation::Inspect { key: key.clone(), value: Excerpt::Nothing };
+    let delete = |key: &Bytes| TransactionOperation::Delete { key: key.clone() };
+    let work = async {
+        client.transact(Transaction { then: keys[..120].iter().map(inspect).collect(), ..Default::default() }).await?;
+        client.transact(Transaction { then: keys.iter().map(delete).collect(), ..Default::default() }).await
+    };
+    let sample = async {
+        let node = &playground.of(Role::Storaged)?[0];
+        loop {
+            let kib = memory_kib(node)?;
+            ensure!(kib < MEMORY_KIB_MAX, "the node took {} MiB", kib >> 10);
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let deleted = tokio::select! { deleted = work => deleted?, failed = sample => failed? };
+    ensure!(deleted.results == vec![OperationResult::Deleted { existed: true }; keys.len()], "{deleted:?}");
+    Ok(())
 }
 
 async fn write_much(playground: &Playground) -> Result<()> {
