@@ -97,6 +97,12 @@ impl Disks {
         self.disks[place].held
     }
 
+    /// The node's space, or 0 if that is unknown or the node takes no new values.
+    pub(super) fn known_space_bytes(&self, place: usize) -> u64 {
+        let Disk { space_bytes, room_bytes, is_low, .. } = self.disks[place];
+        if room_bytes.is_some() && !is_low { space_bytes } else { 0 }
+    }
+
     /// How many replicas the node could hold besides its headroom.
     pub(super) fn capacity(&self, place: usize) -> u32 {
         self.disks[place].capacity

@@ -12,6 +12,9 @@ use types::{Duty, NodeId};
 
 /// A change of free space that alters the shares by less than this part changes neither the groups nor their numbers of partitions.
 const SHARE_TOLERANCE: f64 = 0.05;
+/// Moves change the shares too: a node that gets a large partition has room for fewer others. If the groups followed that without
+/// end, the partition could go back and forth. So they follow only this often, until the nodes, the disks or the data change.
+const REVISIONS_MAX: usize = 4;
 /// A cordoned node keeps its share unless it holds far less. So a cordon by itself moves nothing.
 const CORDONED_SLACK: f64 = 1.5;
 /// Turns a share into a weight.
@@ -22,8 +25,18 @@ const WEIGHT_PER_REPLICA: f64 = 1_000.0;
 pub struct Groups {
     /// Nodes that have been together for longest are next to each other.
     nodes: Vec<Vec<NodeId>>,
-    /// The inputs from which the groups were formed.
-    basis: Option<(Shape, Vec<(Described, Member)>)>,
+    basis: Option<Basis>,
+}
+
+/// The inputs from which the groups were formed.
+#[derive(Clone, PartialEq, Debug)]
+struct Basis {
+    shape: Shape,
+    nodes: Vec<(Described, Member)>,
+    /// The space of each node, and the size of all partitions. No move changes them.
+    bytes: Vec<f64>,
+    /// How often only the shares have changed.
+    revisions: usize,
 }
 
 /// A node with its weight and its duty.
@@ -94,7 +107,7 @@ impl Groups {
             zones_are_hosts: problem.zones_are_hosts,
         };
         let places: Vec<usize> = problem.staying().collect();
-        let (members, groups) = self.follow(problem, shape, &places, &division.shares);
+        let (members, groups) = self.follow(problem, disks, shape, &places, &division.shares);
         if groups.len() <= 1 {
             return division;
         }
@@ -154,6 +167,7 @@ impl Groups {
     fn follow(
         &mut self,
         problem: &Problem,
+        disks: &Disks,
         shape: Shape,
         places: &[usize],
         shares: &[f64],
@@ -165,26 +179,44 @@ impl Groups {
             now.iter().enumerate().map(|(index, ((id, ..), _))| (*id, index)).collect();
         let known = |nodes: &Vec<NodeId>| Vec::from_iter(nodes.iter().filter_map(|node| indexes.get(node).copied()));
         let mut groups: Vec<Vec<usize>> = self.nodes.iter().map(known).filter(|group| !group.is_empty()).collect();
-        if let Some((_, then)) = self.basis.as_ref().filter(|(of, then)| *of == shape && are_alike(then, &now)) {
-            return (then.iter().map(|(_, member)| *member).collect(), groups);
+        let data_bytes = problem.bytes.iter().map(|bytes| *bytes as f64).sum();
+        let bytes = places.iter().map(|place| disks.known_space_bytes(*place) as f64).chain([data_bytes]).collect();
+        let mut basis = Basis { shape, nodes: now, bytes, revisions: 0 };
+        if let Some(then) = self.basis.as_ref().filter(|then| then.shape == shape && then.nodes().eq(basis.nodes())) {
+            if are_alike(then.bytes.iter().copied(), basis.bytes.iter().copied()) {
+                basis.revisions = then.revisions + 1;
+            }
+            if are_alike(then.members().map(|it| it.share), basis.members().map(|it| it.share))
+                || basis.revisions > REVISIONS_MAX
+            {
+                return (then.members().collect(), groups);
+            }
         }
         if groups.is_empty() {
             groups = linked(problem, places);
         }
-        let members = Vec::from_iter(now.iter().map(|(_, member)| *member));
+        let members = Vec::from_iter(basis.members());
         groups = grouping::regroup(&members, shape, groups);
         self.nodes =
             groups.iter().map(|group| group.iter().map(|index| problem.sites[places[*index]].id).collect()).collect();
-        self.basis = Some((shape, now));
+        self.basis = Some(basis);
         (members, groups)
     }
 }
 
-fn are_alike(then: &[(Described, Member)], now: &[(Described, Member)]) -> bool {
-    let is_alike = |((id, then), (other, now)): (&(Described, Member), &(Described, Member))| {
-        (id, then.zone) == (other, now.zone) && (then.share - now.share).abs() <= SHARE_TOLERANCE * then.share
-    };
-    then.len() == now.len() && then.iter().zip(now).all(is_alike)
+impl Basis {
+    /// Each node with its zone.
+    fn nodes(&self) -> impl Iterator<Item = (Described, usize)> {
+        self.nodes.iter().map(|(described, member)| (*described, member.zone))
+    }
+
+    fn members(&self) -> impl Iterator<Item = Member> {
+        self.nodes.iter().map(|(_, member)| *member)
+    }
+}
+
+fn are_alike(then: impl Iterator<Item = f64>, now: impl Iterator<Item = f64>) -> bool {
+    then.zip(now).all(|(then, now)| (then - now).abs() <= SHARE_TOLERANCE * then)
 }
 
 /// The sets of nodes that partitions link, as indexes of `places`. Nodes without replicas are in none.

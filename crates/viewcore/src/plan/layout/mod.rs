@@ -16,6 +16,7 @@
 //!
 //! A step that a partition needs removes a defect: a missing replica, one on a leaving node, or one too many in a zone. Any other
 //! step adds no defect and uses no headroom. It frees headroom, lies on a shortest path to even shares, or is an improvement by itself.
+//! Steps can change the shares that the groups follow, but `groups` follows such changes only a few times.
 
 mod choice;
 mod concessions;
