@@ -17,6 +17,14 @@ fn start() -> Result<Playground> {
     Ok(playground)
 }
 
+/// A server that runs may create a file between the listing of a directory and its removal.
+fn delete_directory_of(server: &e2e::Process) -> Result<()> {
+    await_condition("the directory is deleted", || match std::fs::remove_dir_all(&server.data_dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty => Ok(false),
+        deleted => Ok(deleted.map(|()| true)?),
+    })
+}
+
 async fn page(address: &str, path: &str) -> Result<(u16, String)> {
     let answer = ask(address, "GET", path, &[], "").await?;
     Ok((answer.status, String::from_utf8(answer.body.to_vec())?))
@@ -56,7 +64,7 @@ fn nodes_whose_directories_are_deleted_acknowledge_nothing_but_give_a_backup() -
     let leaders = playground.leaders()?;
     run(&leaders, "range_insert 50", 0)?;
     for node in playground.of(Role::Storaged)? {
-        std::fs::remove_dir_all(&node.data_dir)?;
+        delete_directory_of(&node)?;
     }
     await_verdict(&leaders, "Writes fail, because n1, n2 and n3 are sick.")?;
     for key in 0..4 {
@@ -78,7 +86,7 @@ fn a_leader_without_its_directory_lets_another_one_lead() -> Result<()> {
     let members = before["leaders"].as_array().context("no members")?;
     let address = &members.iter().find(|member| member["role"] == "leader").context("no leader")?["address"];
     let leader = playground.of(Role::Viewleader)?.into_iter().find(|it| *address == it.grpc).context("no process")?;
-    std::fs::remove_dir_all(&leader.data_dir)?;
+    delete_directory_of(&leader)?;
     let sick = await_verdict(&leaders, &format!("Viewleader {} is sick.", leader.name))?;
     ensure!(sick["whole"] == false, "{sick}");
     playground.kill(&playground.of(Role::Storaged)?[0])?;
